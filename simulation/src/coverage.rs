@@ -11,7 +11,7 @@ use store::{Commit, Delta, Object, Snapshot};
 pub struct Coverage(BTreeMap<&'static str, u64>);
 
 /// All actions that are counted.
-const ACTIONS: [&str; 34] = [
+const ACTIONS: [&str; 35] = [
     "update begins",
     "update completed",
     "update paused",
@@ -37,6 +37,7 @@ const ACTIONS: [&str; 34] = [
     "task inherits an anonymous volume",
     "task gets a kept volume",
     "task orphaned",
+    "restart ends",
     "rebalance asked for",
     "rebalance by a join",
     "task moved",
@@ -131,6 +132,7 @@ fn observe_progress(before: &Service, after: &Service, hit: &mut impl FnMut(&'st
     hit("job runs again", before.job.is_some_and(|b| after.job.is_some_and(|a| a.iteration > b.iteration)));
     hit("scheduled run begins", started(before) != started(after) && started(after).is_some());
     hit("scheduled run left out", left_out(after) > left_out(before));
+    hit("restart ends", before.restart.is_some() && after.restart.is_none());
     let (was, is) = (before.rebalance.as_ref(), after.rebalance.as_ref());
     let requested = was.map(|r| r.asked_at) != is.map(|r| r.asked_at);
     hit("rebalance asked for", requested && is.is_some_and(|r| r.because_of.is_none()));

@@ -1,4 +1,4 @@
-# The functions that the steps of both tests share. `tests/tests/operations/compose/steps.rs` sets the variables:
+# The functions that the steps of the tests share. `tests/tests/operations/compose/steps.rs` sets the variables:
 #   WORK      a directory that all hosts see
 #   LAPTOP    a directory that no engine or node sees
 #   ENGINES   the address of each node's engine

@@ -192,7 +192,7 @@ mod tests {
 
     fn container(task: &str, state: &str) -> Container {
         let labels = BTreeMap::from([(TASK_LABEL.to_string(), task.to_string())]);
-        Container { id: "c".into(), name: "web.1.x".into(), state: state.into(), labels }
+        Container { id: "c".into(), name: format!("web.1.{task}"), state: state.into(), labels }
     }
 
     #[test]

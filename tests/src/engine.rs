@@ -171,9 +171,10 @@ impl Container {
         }
     }
 
-    /// Returns the ID of the container's task.
+    /// Returns the ID of the container's task. The name has it, because a task can resume an earlier task's container.
     pub fn task(&self) -> &str {
-        self.labels.get(TASK_LABEL).map_or("", String::as_str)
+        let Some(creator) = self.labels.get(TASK_LABEL) else { return "" };
+        self.name.rsplit_once('.').map(|(_, id)| id).filter(|id| id.len() == creator.len()).unwrap_or(creator)
     }
 }
 

@@ -105,6 +105,14 @@ pub async fn import_program(engine: &ApiClient, image: &str, program: &Path) -> 
     import(engine, image, &["ENTRYPOINT [\"/program\"]".to_string()], tar(scratch.path())?).await
 }
 
+/// Imports an image that has the programs of a statically linked busybox.
+pub async fn import_busybox(engine: &ApiClient, image: &str, busybox: &Path) -> Outcome<()> {
+    let scratch = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let script = "install -D \"$0\" bin/busybox && chroot . /bin/busybox --install -s /bin";
+    crate::programs::run(Command::new("sh").args(["-c", script]).arg(busybox).current_dir(scratch.path()))?;
+    import(engine, image, &[], tar(scratch.path())?).await
+}
+
 /// Compiles the load generator into `directory`, which must be empty.
 pub fn compile_load_program(directory: &Path) -> Outcome<PathBuf> {
     let program = directory.join("load");

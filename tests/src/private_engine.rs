@@ -21,6 +21,9 @@ const INITIAL_DIRS: &str = "/run/docker /run/netns /run/lock /var/lib/docker/vol
 /// Docker's default socket. The engine also listens here, because some containers bind-mount this path.
 const DEFAULT_SOCKET: &str = "unix:///run/docker.sock";
 
+/// The argument of `dockerd` that runs containers in a user namespace. Each simulated host has the IDs for it.
+pub const USERNS_REMAP: &str = "--userns-remap=nobody:nogroup";
+
 /// An isolated Docker Engine. Dropping it kills the engine and its containers.
 pub struct PrivateEngine {
     /// The engine's host index in the network.
@@ -111,7 +114,9 @@ impl PrivateEngine {
             // The directories for driver sockets and named network namespaces must be private to each host.
             .arg(format!(
                 "hostname h{}; mkdir -p {PRIVATE_DIRS} && for dir in {PRIVATE_DIRS}; do mount -t tmpfs machine $dir; done; \
-                 mkdir -p {INITIAL_DIRS} \"$1\" \"$2\"; mount --bind \"$1\" \"$2\"; shift 2; exec docker-init -- \"$@\"",
+                 mkdir -p {INITIAL_DIRS} \"$1\" \"$2\"; mount --bind \"$1\" \"$2\"; shift 2; \
+                 printf '%s:200000:65536\\n' nobody nogroup >/run/ids; for ids in /etc/sub[ug]id; do mount --bind /run/ids $ids; done; \
+                 exec docker-init -- \"$@\"",
                 self.host + 1
             ))
             .arg("sh")

@@ -351,7 +351,7 @@ async fn read_access_log(node: &RequestContext, query: AccessLogQuery) -> Result
 async fn own_container(node: &RequestContext, id: &str) -> Result<ContainerState, CallError> {
     let found = node.context.engine.inspect(id).await?.filter(|c| {
         let task = names::task_of(&c.name, &c.labels, &node.context.config.node_id);
-        task.is_some_and(|task| node.worker.task(&task).is_some())
+        task.is_some_and(|task| node.worker.owner(&c.id, &task).is_some())
     });
     found.ok_or_else(|| no_such_container(id))
 }

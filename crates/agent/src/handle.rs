@@ -6,7 +6,7 @@ use crate::assignment_set::{ApplyOutcome, AssignmentSet, AssignmentUpdate, Posit
 use crate::networks::ReceivedNetworks;
 use crate::outbox::Outbox;
 use crate::plugin_owners::{ClaimOutcome, OwnedPlugin, OwnedPlugins, PluginClaim};
-use compact::Collect;
+use compact::{Collect, Sort};
 use engine::{ContainerEvent, ContainerSummary};
 use model::{NetworkId, PayloadId, Task, TaskId, TaskStatus};
 use parking_lot::Mutex;
@@ -26,6 +26,8 @@ pub(crate) enum WorkerMessage {
     ForgetPosition,
     /// A task has a new status.
     Status(TaskId, TaskStatus),
+    /// The worker replies once all earlier statuses are on disk and published.
+    Flush(oneshot::Sender<()>),
     /// A task was stopped and its container removed, so its record can be deleted.
     Finished(TaskId),
     /// An engine event for a container.
@@ -111,6 +113,14 @@ impl WorkerHandle {
         outcome.await.ok()
     }
 
+    /// Waits until the statuses that were sent so far are on disk, and other runners see them.
+    pub(crate) async fn flush(&self) {
+        let (reply, flushed) = oneshot::channel();
+        self.send(WorkerMessage::Flush(reply)).await;
+        // The worker is gone only when the agent stops.
+        let _ = flushed.await;
+    }
+
     /// Returns the position of the latest applied update.
     pub(crate) fn position(&self) -> Option<Position> {
         *self.position.lock()
@@ -158,6 +168,19 @@ impl WorkerHandle {
     pub(crate) fn other_tasks_of_slot(&self, task: &Task) -> Vec<Task> {
         let is_other = |t: &&Task| t.id != task.id && t.service_id == task.service_id && t.one_off().is_none();
         self.view.lock().iter().filter(is_other).filter(|t| t.slot_key() == task.slot_key()).cloned().collect()
+    }
+
+    /// Returns the tasks that have used a container, in that order. The last one owns it.
+    pub(crate) fn tasks_with(&self, container: &str) -> Vec<Task> {
+        let has_it = |task: &&Task| task.status.container.as_ref().is_some_and(|own| own.id == container);
+        let mut tasks = Vec::from_iter(self.view.lock().iter().filter(has_it).cloned());
+        tasks.sort_compact_by_key(|task| task.status.container_turn());
+        tasks
+    }
+
+    /// Returns the assigned task that owns a container. `named` is the result of [`crate::names::task_of`].
+    pub(crate) fn owner(&self, container: &str, named: &TaskId) -> Option<Task> {
+        self.tasks_with(container).pop().or_else(|| self.task(named))
     }
 
     /// Returns the networks of all non-terminal tasks.

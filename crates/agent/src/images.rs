@@ -15,7 +15,7 @@ use compact::Collect;
 use engine::EngineError;
 use images::{Downloader, ImageError};
 use loads::Loads;
-use model::{Digest, ImageReference, PUSHED_IMAGE_PREFIX, image_key};
+use model::{ArchiveLink, Data, Digest, ImageReference, PUSHED_IMAGE_PREFIX, image_key};
 use parking_lot::Mutex;
 use records::{PRESSURE_GRACE_PERIOD, Records};
 use rpc::proto::dispatcher::CheckImagesRequest;
@@ -130,6 +130,18 @@ pub(crate) async fn pull(context: &AgentContext, reference: &str, auth: Option<&
         Ok(id) if reference.starts_with(PUSHED_IMAGE_PREFIX) => pull_from_managers(context, &id, reference).await,
         _ => pull_from_registry(context, reference, auth).await,
     }
+}
+
+/// Returns the archive that the data of a directory config is, or links to.
+pub(crate) async fn archive(context: &AgentContext, data: &Data) -> Result<Data, EngineError> {
+    let Some(link) = ArchiveLink::decode(data.expose()) else { return Ok(data.clone()) };
+    let connector = Arc::clone(&context.connector);
+    let archive = images::download_files(&mut Downloader::resuming(move || connector.image_peers()), &link).await;
+    archive.map(Data::of_archive).map_err(|error| {
+        EngineError::Busy(format!(
+            "failed to download the files of a relative mount: {error}; if all managers are up, deploy the project again"
+        ))
+    })
 }
 
 async fn pull_from_managers(context: &AgentContext, id: &Digest, name: &str) -> Result<(), EngineError> {
@@ -275,7 +287,7 @@ async fn remove(context: &AgentContext, worker: &WorkerHandle, id: &str) -> Resu
     let Some(image) = engine.image(id).await? else { return Ok(true) };
     let is_of_other_node = |container: &engine::ContainerSummary| {
         container.labels.get(names::NODE_LABEL).is_some_and(|node| node != config.node_id.as_str())
-            && !names::has_copied_labels(&container.name, &container.labels)
+            && !model::has_copied_labels(&container.name, &container.labels)
     };
     if engine.list(names::NODE_LABEL).await?.iter().any(is_of_other_node) {
         return Err(EngineError::Conflict("another node shares this engine and may need the image".into()));

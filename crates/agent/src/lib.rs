@@ -167,6 +167,8 @@ pub(crate) struct AgentContext {
     pub(crate) takeovers: takeover::Takeovers,
     /// Held while a mark is read and raised. Otherwise, the older of two tasks that share data could lower it.
     pub(crate) marking: tokio::sync::Mutex<()>,
+    /// Shared while a task takes over a container, and exclusive while an ended task removes its secret and config files.
+    pub(crate) handover: tokio::sync::RwLock<()>,
     pub(crate) plugins: plugin::PluginLocks,
     pub(crate) networks: attach::EngineNetworks,
 }
@@ -245,6 +247,7 @@ impl Agent {
                 kept_volumes: kept_volumes::KeptVolumes::new(saved.kept_volumes.clone()),
                 takeovers: takeover::Takeovers::default(),
                 marking: tokio::sync::Mutex::default(),
+                handover: tokio::sync::RwLock::default(),
                 keepers: keepers::Keepers::new(Arc::clone(&engine), config.node_id.clone()),
                 config,
                 env,
@@ -443,6 +446,6 @@ pub async fn has_running_containers(node: &NodeId, engine: &dyn Engine) -> bool 
 
 async fn task_containers(node: &NodeId, engine: &dyn Engine) -> Result<Vec<ContainerSummary>, EngineError> {
     let mut containers = engine.list(&names::node_label_filter(node)).await?;
-    containers.retain(|c| !names::has_copied_labels(&c.name, &c.labels));
+    containers.retain(|c| !model::has_copied_labels(&c.name, &c.labels));
     Ok(containers)
 }

@@ -9,7 +9,7 @@ use engine::{ContainerPhase, ContainerState, EngineError, LogChunk, LogFilter, L
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use lines::{LineAssembler, LogStream, MAX_TAIL_BYTES};
-use model::{TaskId, TaskState};
+use model::{Task, TaskId, TaskState};
 use rpc::proto::logs as proto;
 use rpc::proto::logs::logs_client::LogsClient;
 use rpc::proto::logs::subscription_message::Body;
@@ -159,16 +159,30 @@ async fn read_logs(
         tail: u64::try_from(requested.tail).ok(),
         since_unix_ns: requested.since_unix_ns,
     };
-    let selection = Selection {
-        filter: LogFilter::new(requested.until_unix_ns, &requested.pattern).map_err(|e| e.to_string())?,
-        filtered_tail: requested.filtered_tail.and_then(|n| usize::try_from(n).ok()).filter(|_| !options.follow),
-        details: requested.details,
+    let selection = |until_unix_ns, filtered_tail: Option<u64>| {
+        Ok::<_, String>(Selection {
+            filter: LogFilter::new(until_unix_ns, &requested.pattern).map_err(|e| e.to_string())?,
+            filtered_tail: filtered_tail.and_then(|n| usize::try_from(n).ok()),
+            details: requested.details,
+        })
     };
+    let filtered_tail = requested.filtered_tail.filter(|_| !options.follow);
     let id: TaskId = subscription.task_id.parse().map_err(|e: model::InvalidId| e.to_string())?;
     let is_assigned = node.worker.task(&id).is_some();
     if is_assigned {
         let Some(container) = wait_for_container(node, &id, options.follow, batches).await? else {
             return Ok(());
+        };
+        let (since, until) = own_period(&node.worker.tasks_with(&container), &id);
+        let mut options = LogOptions { since_unix_ns: options.since_unix_ns.max(since), ..options };
+        let selection = match until {
+            None => selection(requested.until_unix_ns, filtered_tail)?,
+            // The engine's tail would count the lines of the later tasks.
+            Some(until) => {
+                options.follow = false;
+                let until = requested.until_unix_ns.map_or(until, |own| own.min(until));
+                selection(Some(until), options.tail.take().or(filtered_tail))?
+            }
         };
         let source = Source::Container(container.clone());
         let (was_opened, sent) = match source.open(context, options).await {
@@ -191,7 +205,16 @@ async fn read_logs(
         None => return Err(TASK_NOT_FOUND.into()),
     };
     let output = source.open(context, options).await.map_err(|e| e.to_string())?;
+    let selection = selection(requested.until_unix_ns, filtered_tail)?;
     send_logs(context, &source, output, &selection, batches).await.map_err(|e| e.to_string())
+}
+
+/// Returns the start and the end of a task's part in the log of a container that `users` have run in turn. The first of
+/// them also has the lines of the tasks that were deleted.
+fn own_period(users: &[Task], id: &TaskId) -> (u64, Option<u64>) {
+    let start = |at: usize| Some(users.get(at).filter(|_| at > 0)?.status.resumption()?.at.0);
+    let Some(at) = users.iter().position(|task| task.id == *id) else { return (0, None) };
+    (start(at).unwrap_or_default(), start(at + 1))
 }
 
 async fn send_logs(
@@ -245,7 +268,7 @@ fn take_batch(lines: &mut VecDeque<proto::LogLine>) -> proto::LogBatch {
 }
 
 /// Returns the container of the subscription's task. With `follow`, waits for the container to start, because the engine
-/// follows only a running container. Returns `None` if the client disconnects first.
+/// follows only a running container. Returns `None` if the task has none, or if the client disconnects first.
 async fn wait_for_container(
     node: &RequestContext,
     id: &TaskId,
@@ -256,13 +279,17 @@ async fn wait_for_container(
         let task = node.worker.task(id).ok_or(TASK_NOT_FOUND)?;
         let is_final = !follow || task.status.state >= TaskState::Running;
         let has_started = async |container: &str| {
-            let is_created = |found: ContainerState| found.phase == ContainerPhase::Created;
+            let earlier_start = task.status.resumption().map(|resumption| resumption.earlier_start);
+            let is_created = |found: ContainerState| {
+                found.phase == ContainerPhase::Created || Some(found.started_at) == earlier_start
+            };
             task.status.state == TaskState::Starting
                 && !node.context.engine.inspect(container).await.is_ok_and(|found| found.is_some_and(is_created))
         };
         match &task.status.container {
             Some(container) if is_final || has_started(&container.id).await => return Ok(Some(container.id.clone())),
-            None if is_final => return Err("the task has no container".into()),
+            // A task that has not started has no lines.
+            None if is_final => return Ok(None),
             _ => tokio::select! {
                 biased;
                 () = batches.closed() => return Ok(None),

@@ -3,7 +3,9 @@
 
 use compact::Collect;
 use engine::{NetworkEndpoint, NewContainer};
-use model::{ContainerSpec, GenericResource, Network, NodeId, Task, TaskId, secret_env};
+use model::{
+    ContainerSpec, GenericResource, Network, NodeId, TASK_NAME_LABEL, Task, TaskId, has_copied_labels, secret_env,
+};
 use network::driver::CUSTOM_DNS_OPTION;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,28 +16,29 @@ pub const TASK_LABEL: &str = "com.docker.swarm.task";
 /// The label with the ID of the container's node. It is specific to Swarmlite, where several nodes may share an engine.
 /// The agent manages a container only if this label has the ID of the agent's node.
 pub const NODE_LABEL: &str = labels::CONTAINER_NODE;
-/// The task's id.
+/// The ID of the task that created the container.
 pub(crate) const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
-/// The task's name, which is also the container's name.
-const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
+/// The name of the task's service.
+pub(crate) const SERVICE_NAME_LABEL: &str = "com.docker.swarm.service.name";
 
 /// Returns the label filter for one node's containers.
 pub(crate) fn node_label_filter(node: &NodeId) -> String {
     format!("{NODE_LABEL}={node}")
 }
 
-/// Returns the task ID of the container with this name and these labels, if the container belongs to this node.
+/// Returns the task that a container of this node is named after, or else the one that created it. A task's status
+/// that names the container takes precedence.
 pub(crate) fn task_of(name: &str, labels: &BTreeMap<String, String>, node: &NodeId) -> Option<TaskId> {
     let label = |name: &str| labels.get(name).map(String::as_str);
     let is_ours = label(NODE_LABEL)? == node.as_str() && label(TASK_LABEL).is_some();
     (is_ours && !has_copied_labels(name, labels)).then_some(())?;
-    label(TASK_ID_LABEL)?.parse().ok()
+    let in_name = name.rsplit_once('.').and_then(|(_, id)| id.parse().ok());
+    in_name.filter(|_| label(labels::CONTAINER_NAME) != Some(name)).or_else(|| creator(labels))
 }
 
-/// Returns whether the labels describe a different container. `docker commit` copies a task container's labels into the
-/// image, and every container run from that image inherits them.
-pub(crate) fn has_copied_labels(name: &str, labels: &BTreeMap<String, String>) -> bool {
-    labels.get(TASK_NAME_LABEL).is_some_and(|of| of != name)
+/// Returns the task that has created the container with these labels.
+pub(crate) fn creator(labels: &BTreeMap<String, String>) -> Option<TaskId> {
+    labels.get(TASK_ID_LABEL)?.parse().ok()
 }
 
 /// Adds the labels by which proxies and other tools group the containers of a Compose project. Compose itself manages
@@ -69,7 +72,7 @@ pub(crate) fn new_container(task: &Task, node: &NodeId, mut spec: ContainerSpec)
         (TASK_NAME_LABEL, name.clone()),
         ("com.docker.swarm.node.id", node.to_string()),
         ("com.docker.swarm.service.id", task.service_id.to_string()),
-        ("com.docker.swarm.service.name", task.service_name.to_string()),
+        (SERVICE_NAME_LABEL, task.service_name.to_string()),
         (NODE_LABEL, node.to_string()),
     ]
     .into_iter()
@@ -108,15 +111,19 @@ pub(crate) fn set_networks(container: &mut NewContainer, mut endpoints: Vec<Task
     let mut networks = endpoints.iter().filter_map(|(_, network)| network.as_ref()).filter(|n| !n.spec.ingress);
     let gateway = networks.find_map(|network| Some(network.subnets.first()?.gateway));
     if let Some(gateway) = gateway {
-        let name_servers = &mut container.spec.dns.get_or_insert_default().nameservers;
-        if !name_servers.is_empty() {
-            let own = (CUSTOM_DNS_OPTION.to_owned(), "true".to_owned());
-            let ours = endpoints.iter_mut().filter(|(_, network)| network.is_some());
-            ours.for_each(|(endpoint, _)| endpoint.options.extend([own.clone()]));
-        }
-        name_servers.insert(0, gateway.to_string());
+        mark_custom_dns(Some(&container.spec), &mut endpoints);
+        container.spec.dns.get_or_insert_default().nameservers.insert(0, gateway.to_string());
     }
     container.networks = endpoints.into_iter().map(|(endpoint, _)| endpoint).collect();
+}
+
+/// Tells the network driver if the container has its own DNS servers.
+pub(crate) fn mark_custom_dns(spec: Option<&ContainerSpec>, endpoints: &mut [TaskEndpoint]) {
+    if spec.and_then(|spec| spec.dns.as_ref()).is_some_and(|dns| !dns.nameservers.is_empty()) {
+        for (endpoint, _) in endpoints.iter_mut().filter(|(_, network)| network.is_some()) {
+            endpoint.options.insert(CUSTOM_DNS_OPTION.to_owned(), "true".to_owned());
+        }
+    }
 }
 
 /// A container's endpoint, with the swarm network if it is on one.

@@ -16,6 +16,7 @@ pub(crate) const MAX_BATCH: usize = 500;
 pub(crate) struct Outbox {
     pending: Mutex<Pending>,
     pushed: Notify,
+    acknowledged: Notify,
 }
 
 #[derive(Default)]
@@ -36,7 +37,8 @@ pub(crate) struct Batch {
 impl Outbox {
     /// Queues a status, replacing the task's previous one. Does nothing if the queued status is already at a later
     /// state of the task lifecycle.
-    pub(crate) fn push(&self, task: TaskId, status: TaskStatus) {
+    pub(crate) fn push(&self, task: TaskId, mut status: TaskStatus) {
+        status.container.iter_mut().for_each(|container| container.resumption = None);
         let mut pending = self.pending.lock();
         if pending.by_task.get(&task).is_some_and(|(_, old)| old.state > status.state) {
             return;
@@ -51,6 +53,17 @@ impl Outbox {
     /// Returns whether the task has an unacknowledged status.
     pub(crate) fn has(&self, task: &TaskId) -> bool {
         self.pending.lock().by_task.contains_key(task)
+    }
+
+    /// Waits until the task has no unacknowledged status.
+    pub(crate) async fn delivered(&self, task: &TaskId) {
+        loop {
+            let acknowledged = self.acknowledged.notified();
+            if !self.has(task) {
+                return;
+            }
+            acknowledged.await;
+        }
     }
 
     /// Waits for pending statuses and returns up to `limit` of them, oldest first. They stay queued until
@@ -82,6 +95,7 @@ impl Outbox {
                 pending.by_task.remove(task);
             }
         }
+        self.acknowledged.notify_waiters();
     }
 }
 

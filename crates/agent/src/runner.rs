@@ -2,6 +2,7 @@
 //! called the worker. It sends directives to the runner and receives the runner's status updates.
 
 mod anonymous;
+mod chosen_name;
 mod early_checks;
 pub(crate) mod existing_data;
 mod files;
@@ -11,10 +12,12 @@ mod networks;
 mod output;
 mod predecessor;
 mod readiness;
+mod resume;
 mod socket;
 mod start;
 mod variables;
 mod volumes;
+mod without_quorum;
 
 use crate::AgentContext;
 use crate::call_log::CallLog;
@@ -28,11 +31,10 @@ use engine::{Blame, ContainerPhase, ContainerState, ContainerSummary, EngineErro
 use files::FileState;
 use futures::FutureExt as _;
 use interrupted::ExitTracker;
-use model::{ContainerStatus, StartFault, Task, TaskCause, TaskId, TaskState, TaskStatus, TemplateContext, Timestamp};
+use model::{ContainerStatus, StartFault, Task, TaskCause, TaskState, TaskStatus, TemplateContext, Timestamp};
 use readiness::Readiness;
 use seams::{RandExt as _, must_finish};
 use start::StartAttempts;
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -86,6 +88,10 @@ pub(crate) struct Runner {
     /// Whether the container may still mount the API socket of a previous daemon process.
     pub(crate) has_stale_socket: bool,
     pub(crate) attempts: StartAttempts,
+    /// Whether a later task has resumed the container, which is then no longer this task's to stop or remove.
+    pub(crate) has_passed_on: bool,
+    /// The number of times that the container was restarted because the managers did not answer.
+    pub(crate) own_restarts: u32,
 }
 
 /// Waits forever if the worker is gone. The runner is then dropped with the agent.
@@ -133,6 +139,8 @@ impl Runner {
             files,
             has_stale_socket: may_have_container,
             attempts: StartAttempts::default(),
+            has_passed_on: false,
+            own_restarts: 0,
         }
     }
 
@@ -152,11 +160,14 @@ impl Runner {
             // The managers may report a later state than the local one, for example if they marked the task orphaned or
             // this agent lost its saved state.
             if directive.task.status.state > self.status.state {
-                self.status = directive.task.status.clone();
+                self.status = self.status.or_later(&directive.task.status);
             }
             let pause = must_finish(NAME, self.transition_delay(&directive)).await;
             match step::step(StepInput { pause, ..self.step_input(&directive) }, self.now()) {
                 NextStep::SetStatus(status) => {
+                    if self.restart_without_quorum(&directive, &status).await {
+                        continue;
+                    }
                     if status.state.is_terminal() {
                         self.save_companions(&directive.task).await;
                     }
@@ -209,12 +220,14 @@ impl Runner {
             is_spared: self.early_checks.was_spared,
             was_interrupted: self.exit_tracker.was_interrupted,
             is_unstarted: self.attempts.is_unstarted,
+            may_resume: self.may_resume(&directive.task),
             pause: Duration::ZERO,
         }
     }
 
-    /// Keeps the container's secrets, configs and API socket up to date.
+    /// Keeps the container's name, secrets, configs and API socket up to date.
     async fn refresh_mounts(&mut self, directive: &TaskDirective) -> Result<(), EngineError> {
+        self.claim_name(directive).await;
         self.refresh_files(directive).await?;
         self.refresh_socket(directive).await
     }
@@ -245,6 +258,7 @@ impl Runner {
                 let _ = self.wakeup.notified().now_or_never();
                 let losses = self.engine_losses();
                 let mut observed = must_finish(NAME, self.inspect(&directive.task)).await?;
+                self.hide_other_runs(&directive.task, &mut observed);
                 self.apply_early_check(&mut observed);
                 self.track_exit(&directive.task, &observed, losses).await?;
                 self.observed = observed;
@@ -260,12 +274,16 @@ impl Runner {
                 self.lift_compose_guard(directive).await;
                 self.context.engine.stop(&id, grace).await?;
             }
+            Action::Remove if self.has_passed_on(&directive.task) => self.observed = ObservedContainer::Absent,
             Action::Remove => {
                 let Some(id) = self.container.clone() else { return Ok(()) };
                 self.save_companions(&directive.task).await;
                 self.save_log(&directive.task, &id).await;
                 self.observed = ObservedContainer::Unknown;
-                self.context.engine.remove(&id).await?;
+                // A later task may have resumed the container meanwhile.
+                if !self.has_passed_on(&directive.task) {
+                    self.context.engine.remove(&id).await?;
+                }
                 self.observed = ObservedContainer::Absent;
             }
             Action::Pause(time) => drop(timeout(time, self.wait()).await),
@@ -321,6 +339,9 @@ impl Runner {
 
     /// Finds and inspects the task's container: by ID if that is known, otherwise by its labels.
     async fn inspect(&mut self, task: &Task) -> Result<ObservedContainer, EngineError> {
+        if self.has_passed_on(task) {
+            return Ok(ObservedContainer::Absent);
+        }
         if let Some(id) = &self.container {
             let known = self.context.engine.inspect(id).await?;
             // A tool such as Watchtower may have replaced the container with a new container of the same name, possibly
@@ -345,7 +366,8 @@ impl Runner {
 
     /// Finds this node's container with the task's labels and name.
     async fn find(&self, task: &Task) -> Result<Option<ContainerState>, EngineError> {
-        let label = format!("{}={}", names::TASK_ID_LABEL, task.id);
+        let creator = self.status.resumption().map_or(&task.id, |resumption| &resumption.creator);
+        let label = format!("{}={creator}", names::TASK_ID_LABEL);
         let node = &self.context.config.node_id;
         let is_ours = |c: &ContainerSummary| {
             names::task_of(&c.name, &c.labels, node).as_ref() == Some(&task.id) && c.name == task.name()
@@ -386,6 +408,9 @@ impl Runner {
         if !self.required_volumes_exist(directive, &container.spec.mounts).await? {
             return Ok(());
         }
+        if self.status.state == TaskState::Starting && self.resume(directive).await? {
+            return Ok(());
+        }
         container.spec.image = container.spec.engine_image();
         let pull = crate::images::pull_for_task(&context, &directive.task, &container.spec);
         self.attempts.is_pulling = true;
@@ -401,6 +426,11 @@ impl Runner {
         self.check_command(&directive.task, &container.spec).await?;
         let Some(endpoints) = self.prepare_networks(directive).await? else { return Ok(()) };
         names::set_networks(&mut container, endpoints);
+        // A resumed container was removed, and its replacement has the files of this task.
+        if self.status.resumption().is_some() {
+            self.remove_files(directive).await?;
+            self.status.container.iter_mut().for_each(|container| container.resumption = None);
+        }
         let Some(files) = self.write_files(directive).await? else {
             self.wait().await;
             return Ok(());
@@ -442,9 +472,9 @@ impl Runner {
             Err(e) => return Err(e),
         };
         self.container = Some(created.id.clone());
-        // If the container was recreated, update the container ID in the status. The worker uses this ID to match
-        // engine events to tasks.
-        if container_of(&self.status).is_some_and(|id| id != created.id) {
+        // The status of a task that is past `Preparing` needs the new ID. The worker uses it to match engine events to
+        // tasks.
+        if self.status.state > TaskState::Preparing && container_of(&self.status) != Some(&created.id) {
             let container = Some(ContainerStatus { id: created.id.clone(), ..ContainerStatus::default() });
             self.set_status(directive, TaskStatus { container, ..self.status.clone() }).await;
         }
@@ -489,8 +519,7 @@ pub(crate) fn container_of(status: &TaskStatus) -> Option<&str> {
 }
 
 /// Returns whether the engine's container list contradicts the task's status.
-pub(crate) fn is_out_of_sync(id: &TaskId, status: &TaskStatus, listed: &BTreeMap<TaskId, &ContainerSummary>) -> bool {
-    let container = listed.get(id);
+pub(crate) fn is_out_of_sync(task: &Task, status: &TaskStatus, container: Option<&ContainerSummary>) -> bool {
     let running = container.is_some_and(|c| c.phase == ContainerPhase::Running);
     match status.state {
         TaskState::Starting => true,
@@ -501,7 +530,8 @@ pub(crate) fn is_out_of_sync(id: &TaskId, status: &TaskStatus, listed: &BTreeMap
                 !c.ports.is_empty() && c.ports.iter().collect_set() != status.ports.iter().collect_set()
             };
             let is_other = |c: &ContainerSummary| container_of(status) != Some(c.id.as_str());
-            !running || container.is_some_and(|c| is_other(c) || c.maybe_unhealthy || other_ports(c))
+            let lacks_name = |c: &ContainerSummary| task.chosen_container_name().is_some_and(|name| name != c.name);
+            !running || container.is_some_and(|c| is_other(c) || lacks_name(c) || c.maybe_unhealthy || other_ports(c))
         }
         TaskState::Ready => container.is_none(),
         state => state.is_terminal() && running,

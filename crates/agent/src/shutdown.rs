@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// has moved to other replicas. A failure does not affect the other containers.
 pub async fn stop_tasks(engine: &dyn Engine) -> Result<(), EngineError> {
     let mut containers = engine.list(names::NODE_LABEL).await?;
-    containers.retain(|c| c.phase == ContainerPhase::Running && !names::has_copied_labels(&c.name, &c.labels));
+    containers.retain(|c| c.phase == ContainerPhase::Running && !model::has_copied_labels(&c.name, &c.labels));
     tracing::info!(containers = containers.len(), "stopping the tasks of this host");
     // All containers wait for each other, because a request to one may need another.
     let drained = futures::future::join_all(containers.iter().map(|c| wait_for_traffic_to_end(engine, &c.id)));

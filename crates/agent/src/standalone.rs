@@ -430,7 +430,7 @@ fn is_local_standalone(endpoint: &PackedEndpoint, desired: &DesiredNetworks) -> 
     endpoint.is_standalone && endpoint.data_path() == desired.data_path
 }
 
-/// Returns the endpoints on attachable networks, except those with a task's address.
+/// Returns the endpoints on the networks that standalone containers can join, except those with a task's address.
 fn engine_endpoints<'a>(
     desired: &'a DesiredNetworks,
     driver: &'a DriverState,
@@ -440,7 +440,8 @@ fn engine_endpoints<'a>(
         tasks.flat_map(|e| e.addresses().iter().map(move |a| (&e.network, *a))).collect_set();
     driver.endpoints.iter().filter_map(move |(id, engine_endpoint)| {
         let network = &driver.networks.get(&engine_endpoint.network)?.id;
-        let is_attachable = desired.networks.get(network).is_some_and(|network| network.spec.attachable);
+        let is_attachable =
+            desired.networks.get(network).is_some_and(|network| network.spec.may_have_standalone_containers());
         let is_task = engine_endpoint.addresses.iter().any(|a| task_addresses.contains(&(network, a.addr())));
         (is_attachable && !is_task).then_some((id, engine_endpoint, network))
     })

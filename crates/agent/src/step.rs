@@ -14,8 +14,8 @@ use std::time::Duration;
 /// Maximum attempts to prepare a task when the engine reports a failure. After that the task is rejected, so that it
 /// can be tried on another node.
 pub const MAX_PREPARE_ATTEMPTS: u32 = 5;
-/// Maximum attempts to create a container while the engine is still creating another with the same name. With the
-/// [`RETRY`] backoff, these attempts take about an hour.
+/// Maximum attempts to create a container while the engine is still creating another with the same name, or while
+/// its files cannot be downloaded. With the [`RETRY`] backoff, these attempts take about an hour.
 pub const MAX_BUSY_ATTEMPTS: u32 = 720;
 /// The unit in which users usually specify memory limits.
 const MIB: i64 = 1 << 20;
@@ -69,6 +69,8 @@ pub struct StepInput<'a> {
     pub was_interrupted: bool,
     /// Whether it is certain that the container never started. Such a container is recreated if it disappears.
     pub is_unstarted: bool,
+    /// Whether the task may resume the container of an earlier task. It then gets its container only when it starts.
+    pub may_resume: bool,
     /// How long to wait before reporting the task as running, or before stopping it. The delay lets a new container
     /// start listening, and lets a stopping container drain its connections.
     pub pause: Duration,
@@ -223,10 +225,12 @@ fn step_live(input: StepInput<'_>, now: Timestamp) -> NextStep {
             }
         }),
         (Accepted, _) => NextStep::SetStatus(new_status(input, Preparing, "preparing", now)),
-        (Preparing, ObservedContainer::Present(_)) => NextStep::SetStatus(new_status(input, Ready, "prepared", now)),
+        (Preparing, observed) if input.may_resume || matches!(observed, ObservedContainer::Present(_)) => {
+            NextStep::SetStatus(new_status(input, Ready, "prepared", now))
+        }
         // If a `Ready` task has no container, a user removed the container. It never ran, so it is safe to recreate.
         (Preparing | Ready, _) => {
-            if matches!(input.observed, ObservedContainer::Absent) {
+            if matches!(input.observed, ObservedContainer::Absent) && !input.may_resume {
                 NextStep::Do(Action::Prepare)
             } else if input.goal == TaskGoal::Ready {
                 NextStep::Do(Action::Wait)
@@ -235,7 +239,7 @@ fn step_live(input: StepInput<'_>, now: Timestamp) -> NextStep {
             }
         }
         (_, ObservedContainer::Present(container)) => step_started(input, container, now),
-        (Starting, _) if input.is_unstarted => NextStep::Do(Action::Prepare),
+        (Starting, _) if input.is_unstarted || input.status.container.is_none() => NextStep::Do(Action::Prepare),
         (_, _) => NextStep::SetStatus(failure_status(input, format!("No such container: {}", input.task.name()), now)),
     }
 }
@@ -337,7 +341,7 @@ fn oom_message(task: &Task) -> String {
 }
 
 fn stop(input: StepInput<'_>, unhealthy: bool) -> NextStep {
-    let grace = input.task.spec.stop_grace_period();
+    let grace = input.task.stop_grace_period();
     NextStep::Do(Action::Stop { grace, unhealthy })
 }
 
@@ -354,7 +358,7 @@ pub(crate) fn failed_status(previous: &TaskStatus, err: String, now: Timestamp) 
     TaskStatus { err: truncate_status_text(err), cause: Some(TaskCause::Other), ..status }
 }
 
-fn new_status(input: StepInput<'_>, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
+pub(crate) fn new_status(input: StepInput<'_>, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
     with_container(input, next_status(input.status, state, message, now))
 }
 
@@ -373,6 +377,12 @@ fn with_container(input: StepInput<'_>, status: TaskStatus) -> TaskStatus {
                 anonymous_names,
                 non_local_volumes: c.non_local_volumes.clone(),
                 last_lines: model::LastLines::default(),
+                resumption: input
+                    .status
+                    .container
+                    .as_ref()
+                    .filter(|old| old.id == c.id)
+                    .and_then(|old| old.resumption.clone()),
             };
             let ports = if c.phase == ContainerPhase::Running { ports(input.task, c) } else { Vec::new() };
             (Some(status), ports)
@@ -423,7 +433,9 @@ pub fn on_error(
     }
     match action {
         Action::Prepare if matches!(error, EngineError::Failed(_)) && attempts < MAX_PREPARE_ATTEMPTS => retry(),
-        Action::Prepare if matches!(error, EngineError::Busy(_)) && attempts < MAX_BUSY_ATTEMPTS => retry(),
+        Action::Prepare | Action::Start if matches!(error, EngineError::Busy(_)) && attempts < MAX_BUSY_ATTEMPTS => {
+            retry()
+        }
         Action::Prepare => ErrorOutcome::SetStatus(failure_status(input, error.to_string(), now)),
         Action::Start => ErrorOutcome::SetStatus(start_failure_status(input, &error.to_string(), now)),
         // Inspecting, stopping and removing must succeed eventually, so retry indefinitely.

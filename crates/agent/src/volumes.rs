@@ -385,7 +385,9 @@ fn check_removable(node: &RequestContext, volume: &VolumeName, user: &VolumeUser
             "cannot remove volume {volume}: container {name} uses it; remove the container and try again"
         )));
     };
-    if user.is_running() || node.worker.task(&task).is_some_and(|task| task.status.state <= TaskState::Running) {
+    if user.is_running()
+        || node.worker.owner(&user.container.id, &task).is_some_and(|task| task.status.state <= TaskState::Running)
+    {
         return Err(VolumeFailure::transient(format!(
             "cannot remove volume {volume}: the task of container {name} still uses it and has to stop first"
         )));

@@ -15,7 +15,7 @@ use crate::runner::{self, Runner, TaskDirective, TaskPayloads};
 use crate::state_file::{self, SavedState};
 use crate::step::TaskGoal;
 use crate::{AgentContext, attach, names};
-use compact::Collect;
+use compact::{Collect, Sort};
 use engine::{ContainerSummary, FileSetId};
 use model::{Task, TaskId, TaskState, TaskStatus};
 use parking_lot::Mutex;
@@ -65,6 +65,7 @@ struct Effects {
     dirty: bool,
     replies: Vec<(oneshot::Sender<ApplyOutcome>, ApplyOutcome)>,
     claim_replies: Vec<(oneshot::Sender<ClaimOutcome>, ClaimOutcome)>,
+    flushes: Vec<oneshot::Sender<()>>,
     reports: Vec<(TaskId, TaskStatus)>,
     /// Tasks that a manager sent.
     put: Vec<TaskId>,
@@ -155,6 +156,7 @@ impl Worker {
                     effects.reports.push((id, status));
                 }
             }
+            WorkerMessage::Flush(reply) => effects.flushes.push(reply),
             WorkerMessage::Finished(id) => {
                 // A runner finishes after its task has left the set. If a stale update has since added the task back,
                 // the task will get a new runner. Copy the terminal status into the set for that runner to start from.
@@ -167,23 +169,20 @@ impl Worker {
             }
             WorkerMessage::Event(event) => {
                 let has_container = |r: &&RunnerHandle| runner::container_of(&r.status) == Some(event.id.as_str());
-                match self.runners.values().find(has_container) {
-                    Some(runner_handle) => runner_handle.wakeup.notify_one(),
-                    // An unknown container has started. The agent did not create it, because the agent records a
-                    // container's ID before starting it. Wake all runners, in case it replaced a task's container.
-                    None if event.action == "start" => self.runners.values().for_each(|r| r.wakeup.notify_one()),
-                    None => {}
+                let users = self.runners.values().filter(has_container).inspect(|r| r.wakeup.notify_one()).count();
+                // An unknown container has started. The agent did not create it, because the agent records a
+                // container's ID before starting it. Wake all runners, in case it replaced a task's container.
+                if users == 0 && event.action == "start" {
+                    self.runners.values().for_each(|r| r.wakeup.notify_one());
                 }
             }
             WorkerMessage::EngineReconnected => self.runners.values().for_each(|r| r.wakeup.notify_one()),
             WorkerMessage::ContainersListed(containers) => {
-                let node = &self.context.config.node_id;
-                let by_task: BTreeMap<TaskId, &ContainerSummary> = containers
-                    .iter()
-                    .filter_map(|c| Some((names::task_of(&c.name, &c.labels, node)?, c)))
-                    .collect_map();
+                let by_task = self.owners(&containers).filter_map(|(task, c)| Some((task?, c))).collect_map();
                 for (id, runner_handle) in &self.runners {
-                    if runner::is_out_of_sync(id, &runner_handle.status, &by_task) {
+                    let (task, listed) =
+                        (Arc::clone(&runner_handle.directives.borrow().task), by_task.get(id).copied());
+                    if runner::is_out_of_sync(&task, &runner_handle.status, listed) {
                         runner_handle.wakeup.notify_one();
                     }
                     // A status that release 0.2.0 stored lacks the names, and no manager sends its task again.
@@ -216,6 +215,33 @@ impl Worker {
         }
     }
 
+    /// Returns this node's containers, each with the task that owns it, unless that has no runner.
+    fn owners<'a>(
+        &self,
+        containers: &'a [ContainerSummary],
+    ) -> impl Iterator<Item = (Option<TaskId>, &'a ContainerSummary)> {
+        let mut users = Vec::from_iter(self.runners.iter());
+        users.sort_compact_by_key(|(_, runner)| runner.status.container_turn());
+        // The last user of a container replaces the earlier ones.
+        let by_id =
+            users.into_iter().filter_map(|(task, r)| Some((runner::container_of(&r.status)?, task))).collect_map();
+        containers.iter().filter_map(move |container| {
+            let named = names::task_of(&container.name, &container.labels, &self.context.config.node_id)?;
+            // A container gets a chosen name only after a status has its ID.
+            let is_chosen = container.labels.get(labels::CONTAINER_NAME) == Some(&container.name);
+            let named = Some(named).filter(|task| !is_chosen && self.runners.contains_key(task));
+            Some((by_id.get(container.id.as_str()).copied().cloned().or(named), container))
+        })
+    }
+
+    /// Wakes the tasks that may be waiting for the name of an ended task's container.
+    fn offer_name(&self, ended: &TaskId) {
+        let name = |r: &RunnerHandle| r.directives.borrow().task.chosen_container_name().map(str::to_owned);
+        let Some(freed) = self.runners.get(ended).and_then(name) else { return };
+        let waiting = self.runners.values().filter(|r| r.status.state == TaskState::Running);
+        waiting.filter(|r| name(r).as_ref() == Some(&freed)).for_each(|r| r.wakeup.notify_one());
+    }
+
     /// Saves the set with the agent's statuses. A write error is only logged, and tasks keep running. The file is
     /// needed only if the agent restarts while no manager is reachable.
     async fn save(&self) {
@@ -236,8 +262,9 @@ impl Worker {
     /// Returns the set's tasks with the agent's statuses, sorted by ID.
     fn tasks(&self) -> Vec<Task> {
         let own = |task: &Arc<Task>| {
-            let status = self.runners.get(&task.id).map_or(&task.status, |r| newer(&r.status, &task.status));
-            Task { status: status.clone(), ..Task::clone(task) }
+            let status =
+                self.runners.get(&task.id).map_or_else(|| task.status.clone(), |r| r.status.or_later(&task.status));
+            Task { status, ..Task::clone(task) }
         };
         self.set.tasks().map(own).collect()
     }
@@ -257,7 +284,14 @@ impl Worker {
         }
         self.resend_newer_statuses(effects.put);
         for (id, status) in effects.reports {
+            if status.state.is_terminal() {
+                self.offer_name(&id);
+            }
             self.handle.outbox.push(id, status);
+        }
+        for reply in effects.flushes {
+            // The runner ends only with the agent.
+            let _ = reply.send(());
         }
         for (reply, outcome) in effects.replies {
             // The session may have ended meanwhile.
@@ -293,8 +327,8 @@ impl Worker {
         }
         let data = self.set.payloads();
         for task in self.set.tasks() {
-            // Removing the container of a parked task would delete its anonymous volumes, and the files with which a
-            // sleeping Compose service continues.
+            // Removing the container of a parked task would delete its anonymous volumes, and the container that a
+            // sleeping Compose service resumes.
             let keeps_container = task.parked.is_some() && !task.anonymous_volumes().is_empty()
                 || task.parked == Some(model::Parked::Asleep) && task.data().is_compose;
             let goal = if keeps_container { TaskGoal::Stopped } else { TaskGoal::from_desired(task.desired) };
@@ -366,10 +400,10 @@ impl Worker {
                 }
             });
         }
-        for container in containers {
-            let node = &self.context.config.node_id;
-            let Some(task) = names::task_of(&container.name, &container.labels, node) else { continue };
-            if self.runners.contains_key(&task) || !self.orphans.insert(container.id.clone()) {
+        let orphans =
+            Vec::from_iter(self.owners(&containers).filter(|(task, _)| task.is_none()).map(|(_, c)| c.clone()));
+        for container in orphans {
+            if !self.orphans.insert(container.id.clone()) {
                 continue;
             }
             tracing::info!(container = container.name, "removing an orphaned container that has no task");
@@ -410,7 +444,9 @@ impl Worker {
     /// Removes the secret and config files of tasks that were deleted while this agent was not running.
     fn sweep_files(&self, tasks: Vec<String>) {
         let node = self.context.config.node_id.as_str();
-        let known = |task: &String| self.runners.keys().any(|id| id.as_str() == task);
+        let creators = self.runners.values().filter_map(|runner| Some(&runner.status.resumption()?.creator));
+        let owners = self.runners.keys().chain(creators).map(TaskId::as_str).collect_set();
+        let known = |task: &String| owners.contains(task.as_str());
         let set_ids = tasks.iter().filter(|t| !known(t)).filter_map(|task| FileSetId::new(node, task).ok());
         let set_ids: Vec<FileSetId> = set_ids.collect();
         let context = Arc::clone(&self.context);
@@ -469,10 +505,6 @@ impl Worker {
             });
         }
     }
-}
-
-fn newer<'a>(a: &'a TaskStatus, b: &'a TaskStatus) -> &'a TaskStatus {
-    if b.state > a.state { b } else { a }
 }
 
 /// Returns true if the managers' status of a task lacks the names of anonymous volumes that the agent knows.

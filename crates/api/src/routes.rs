@@ -232,7 +232,14 @@ pub static TABLE: &[ApiRoute] = &[
     plannable("POST", "/swarmlite/stacks/{id}/start", Deploy, |api, r, id| {
         Box::pin(stop::start(api, r, StopTarget::Stack(id)))
     }),
-    plannable("POST", "/swarmlite/services/{id}/run", Run, |api, r, id| Box::pin(one_off::create(api, r, id))),
+    plannable("POST", "/swarmlite/stacks/{id}/services/stop", Deploy, |api, r, id| {
+        Box::pin(stop::stop(api, r, StopTarget::PartOfStack(id)))
+    }),
+    plannable("POST", "/swarmlite/stacks/{id}/services/start", Deploy, |api, r, id| {
+        Box::pin(stop::start(api, r, StopTarget::PartOfStack(id)))
+    }),
+    plannable("POST", "/swarmlite/services/{id}/run", Run, |api, r, id| Box::pin(one_off::create(api, r, Some(id)))),
+    plannable("POST", "/swarmlite/runs", Run, |api, r, _| Box::pin(one_off::create(api, r, None))),
     unaudited(streaming(write("POST", "/swarmlite/runs/{id}/attach", Run, |api, r, id| {
         Box::pin(one_off::attach(api, r, id))
     }))),
@@ -252,6 +259,7 @@ pub static TABLE: &[ApiRoute] = &[
     unaudited(write("POST", "/swarmlite/validate", Plan, |api, r, _| Box::pin(change_set::validate(api, r)))),
     // Each changed object has its own audit entry.
     unaudited(write("POST", "/swarmlite/commit", Deploy, |api, r, _| Box::pin(commit::commit(api, r)))),
+    unaudited(write("POST", "/swarmlite/restart", Deploy, |api, r, _| Box::pin(commit::commit(api, r)))),
     read("GET", "/swarmlite/status", View, |api, r, _| Box::pin(stack_state::status(api, r))),
     read("GET", "/swarmlite/stacks/{id}/state", Plan, |api, r, id| Box::pin(stack_state::state(api, r, id))),
     read("GET", "/swarmlite/stacks/{id}/deployment", View, |api, r, id| Box::pin(stack_state::deployment(api, r, id))),

@@ -82,21 +82,21 @@ enum Command {
     Logs(stack::logs::ProjectLogsArgs),
     /// Return the project to its previous good version
     Rollback(stack::deploy::ProjectArgs<stack::deploy::RollbackArgs>),
-    /// Deploy the project like `deploy`, and start its stopped services; it waits even with -d
-    #[command(mut_arg("stack", |arg| arg.hide(true)), mut_arg("detach", |arg| arg.hide(true)))]
-    Up(Box<stack::deploy::ProjectArgs<stack::deploy::DeployArgs>>),
+    /// Deploy the project or some services like `deploy`, and start those that are stopped; it waits even with -d
+    #[command(mut_arg("detach", |arg| arg.hide(true)))]
+    Up(Box<stack::deploy::up::UpArgs>),
     /// List the project's tasks
     Ps(ServicesArgs<compose_verbs::ListFlags>),
     /// Run a command in a service's container, on any node
     Exec(compose_verbs::ProjectExecArgs),
     /// Run a one-off command in a new container of a service
     Run(compose_verbs::ProjectRunArgs),
-    /// Replace the tasks of services, in the order of an update
+    /// Restart the containers of services one at a time, with the current content of their mounted files
     Restart(ServicesArgs<compose_verbs::RestartFlags>),
     /// Stop services, and keep their settings, data and ports
-    Stop(ServicesArgs<service::stop::StopFlags>),
+    Stop(ServicesArgs<compose_verbs::StopFlags>),
     /// Start stopped services
-    Start(ServicesArgs<service::stop::StartFlags>),
+    Start(ServicesArgs<compose_verbs::StartFlags>),
     /// Remove the project's stack, and keep its volumes
     Down(compose_verbs::DownArgs),
     /// Manage the swarm's settings, join tokens and certificates
@@ -402,7 +402,7 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::Logs(args) => stack::logs::run_project(ctx, &args).await,
         Command::Rollback(args) => stack::deploy::rollback(ctx, &args).await,
         Command::CompleteNames(args) => name_completion::run(ctx, &args).await,
-        Command::Up(args) => stack::deploy::up(ctx, *args).await,
+        Command::Up(args) => stack::deploy::up::run(ctx, *args).await,
         Command::Ps(args) => compose_verbs::ps(ctx, args).await,
         Command::Exec(args) => compose_verbs::exec(ctx, args).await,
         Command::Run(args) => compose_verbs::run(ctx, args).await,

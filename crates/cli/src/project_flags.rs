@@ -1,4 +1,4 @@
-//! Compose's flags that select a project: `-f`, `-p`, `--env-file` and `--profile`. As in Compose, they can precede the
+//! Compose's flags that select a project: `-f`, `-p`, `--env-file`, `--profile` and `--project-directory`. As in Compose, they can precede the
 //! command. The project's commands also take them, except where a name already has another meaning, as in
 //! `logs -f`.
 
@@ -28,6 +28,7 @@ const FILE: &str = "project-file";
 const NAME: &str = "project-name";
 const ENV_FILE: &str = "project-env-file";
 const PROFILE: &str = "project-profile";
+const DIRECTORY: &str = "project-directory";
 
 /// The project that the command line selects. The default is the one in the working directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,6 +37,7 @@ pub(crate) struct ProjectFlags {
     pub(crate) name: Option<String>,
     pub(crate) env_files: Vec<String>,
     pub(crate) profiles: Vec<String>,
+    pub(crate) directory: Option<String>,
 }
 
 /// Adds the flags to the top level and to the project's commands.
@@ -58,6 +60,11 @@ fn add_free_flags(command: Command) -> Command {
         (Some('f'), "file", list(FILE).help("Compose file (default: compose.yaml in this directory)")),
         (Some('p'), "project-name", name.help("Name of the project's stack (default: as in Docker Compose)")),
         (None, "env-file", list(ENV_FILE).help("File with the project's variables (default: .env)")),
+        (
+            None,
+            DIRECTORY,
+            Arg::new(DIRECTORY).value_name("path").help("Directory of the project (default: that of its first file)"),
+        ),
         // Only a deployment uses it, and has a visible flag of this name.
         (None, "profile", list(PROFILE).value_name("name").help("Enable a Compose profile").hide(true)),
     ];
@@ -78,6 +85,7 @@ impl ProjectFlags {
             name: values(NAME).last(),
             env_files: values(ENV_FILE).collect(),
             profiles: values(PROFILE).collect(),
+            directory: values(DIRECTORY).last(),
         }
     }
 
@@ -85,7 +93,15 @@ impl ProjectFlags {
     pub(crate) fn variable(&self, name: &str) -> Option<String> {
         match name {
             "COMPOSE_PROJECT_NAME" => self.name.clone(),
-            "COMPOSE_ENV_FILES" if !self.env_files.is_empty() => Some(self.env_files.join(",")),
+            "COMPOSE_ENV_FILES" if !self.env_files.is_empty() => {
+                // Unlike other paths, these do not start in the project's directory.
+                let absolute = |path: &String| std::path::absolute(path).ok().filter(|_| self.directory.is_some());
+                let paths = self
+                    .env_files
+                    .iter()
+                    .map(|path| absolute(path).map_or(path.clone(), |own| own.display().to_string()));
+                Some(Vec::from_iter(paths).join(","))
+            }
             _ => None,
         }
     }

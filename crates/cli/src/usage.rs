@@ -38,11 +38,9 @@ const FLAG_GUESSES: &[(&str, &str, &str)] = &[
     ("-f", "compose-file", "-c"),
     ("-t", "project-name", "stop_grace_period in the Compose file"),
     ("--dry-run", "plan", "--plan"),
-    ("--force-recreate", "compose-file", "swarmlite restart"),
+    ("--force-recreate", "compose-file", "swarmlite up --force-recreate"),
     ("--no-build", "build", "--build=false"),
     ("--no-color", "project-name", "NO_COLOR=1"),
-    ("--no-log-prefix", "raw", "--raw"),
-    ("--project-directory", "project-name", "-f DIRECTORY/compose.yaml"),
     ("--scale", "compose-file", "swarmlite service scale"),
     ("--wait-timeout", "timeout", "--timeout"),
 ];

@@ -32,8 +32,8 @@ async fn on_terminal(project: &Project, line: &str, answer: &str) -> String {
 #[tokio::test]
 async fn daily_commands_act_on_the_project() {
     let project = Project::start("127.67.109.1").await;
-    assert!(project.write(&shop("web:1")).run("ps", 1).await.stderr.contains("stack myshop is not deployed"));
-    assert!(project.run("up web", 1).await.stderr.contains("deploys the whole project"));
+    assert!(project.write(&shop("web:1")).run("ps", 0).await.stderr.contains("stack myshop is not deployed"));
+    assert!(project.run("up wbe", 1).await.stderr.contains("db, migrate, web"));
     assert!(project.run(UP, 0).await.stdout.contains("Version 1 of stack myshop is deployed"));
     let names = async |line: &str| project.words(&format!("ps --format {{{{.Name}}}}{line}")).await;
     assert_eq!([names("").await, names(" web").await], ["myshop_db.1 myshop_web.1", "myshop_web.1"]);
@@ -44,16 +44,18 @@ async fn daily_commands_act_on_the_project() {
     assert!(project.run("exec wbe sh", 1).await.stderr.contains("choose from db, migrate, web"));
 
     let ids = async || {
-        [project.words("ps -q web").await, project.words("ps -q db").await, project.words("ps -aq migrate").await]
+        let of = async |name: &str| project.words(&format!("ps --format {{{{.ID}}}} {name}")).await;
+        [of("web").await, of("db").await, of("-a migrate").await]
     };
-    let first = ids().await;
+    let (first, containers) = (ids().await, project.words("ps -q").await);
     assert!(project.run("restart web", 0).await.stdout.ends_with("Restarted web\n"));
     let second = ids().await;
     assert!(first[0] != second[0] && first[1..] == second[1..], "{first:?} {second:?}");
     assert!(project.run("restart", 0).await.stdout.ends_with("Restarted db, web\n"));
     let third = ids().await;
     assert!(second[0] != third[0] && second[1] != third[1] && second[2] == third[2], "{second:?} {third:?}");
-    assert_eq!(project.words("stack history --format {{.Summary}}").await, "restart first version");
+    assert_eq!(project.words("stack history --format {{.Summary}}").await, "first version");
+    assert_eq!(project.words("ps -q").await, containers);
     assert!(project.run("rollback", 1).await.stderr.contains("no earlier good version"));
     assert!(project.run(UP, 0).await.stdout.contains("Nothing changed"));
     project.write(&shop("web:2")).run(UP, 0).await;
@@ -63,7 +65,8 @@ async fn daily_commands_act_on_the_project() {
     assert_eq!(project.words("service inspect --format {{.Spec.TaskTemplate.ContainerSpec.Image}} web").await, "web:1");
 
     project.run("stop web", 0).await;
-    assert!(project.run("restart web", 1).await.stderr.contains("run `swarmlite start web`"));
+    project.run("restart web", 0).await;
+    assert_eq!(project.words("ps --services --status running").await, "db web");
     project.run("stop", 0).await;
     assert_eq!(names("").await, "");
     project.run("start db", 0).await;
@@ -135,12 +138,8 @@ async fn named_files_limit_a_command_to_their_services() {
     }});
     std::fs::write(project.path.join("extra.yaml"), extra.to_string()).unwrap();
     project.deploy(&shop("web:1"), 0).await;
-    assert!(project.run("-f extra.yaml run mon", 1).await.stderr.contains("because it is not deployed"));
-    let mut run = project.write(&shop("web:2")).swarm.command("run web true");
-    run.current_dir(&project.path);
-    let changed = finish(run).await;
-    assert!(changed.stderr.contains("the deployed image web:1, not web:2"), "{changed:?}");
-    assert!(project.run("-f extra.yaml stop", 1).await.stderr.contains("none of the services"));
+    project.write(&shop("web:2")).run("-f extra.yaml stop", 0).await;
+    assert_eq!(project.words("ps --services").await, "db web");
     project.run(&format!("-f extra.yaml --profile ops {UP}"), 0).await;
     project.run("-f extra.yaml stop", 0).await;
     assert_eq!([project.words("ps --services mon").await, project.words("ps -a --services mon").await], ["", "mon"]);

@@ -119,7 +119,7 @@ async fn failed_command_changes_nothing() {
         let run = Project::new("secrets: [db]", command).deploy(&daemon, &[]).await;
         assert!(run.code == Some(1) && run.stderr.contains(expected), "{run:?}");
         assert!(run.stderr.contains(": secrets.db: cannot get secret shop_db from the command"), "{run:?}");
-        assert_eq!(daemon.requests(), []);
+        assert!(daemon.requests().iter().all(|(line, _)| line.starts_with("GET ")));
     }
 }
 

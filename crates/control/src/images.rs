@@ -2,7 +2,7 @@
 
 use crate::stack_record::STACK_RECORD_PREFIX;
 use compact::Collect;
-use model::{NodeId, RecordedImages, Task, image_key};
+use model::{ArchiveLink, Digest, NodeId, PayloadId, RecordedImages, Task, TaskSpec, image_key};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
@@ -13,10 +13,24 @@ pub fn needed_images(snapshot: &Snapshot, node: &NodeId) -> BTreeSet<String> {
     needed(snapshot, snapshot.tasks_on_node(node), RecordedImages::last_two)
 }
 
-/// Returns the keys of the images that are named by `tasks`, by any version of a service, or by any recorded version of a
-/// stack.
+/// Returns the keys of the images that are named by `tasks`, by any version of a service, by any recorded version of a
+/// stack, or by a config.
 pub fn needed_with_tasks<'a>(snapshot: &'a Snapshot, tasks: impl Iterator<Item = &'a Arc<Task>>) -> BTreeSet<String> {
-    needed(snapshot, tasks, RecordedImages::all)
+    let mut keys = needed(snapshot, tasks, RecordedImages::all);
+    let archives = snapshot.configs().filter_map(|config| linked_image(snapshot, &config.payload_id()));
+    keys.extend(archives.map(|image| image.to_string()));
+    keys
+}
+
+/// Returns the pushed images that a node downloads for a task: its container's, and those with its large directories.
+pub fn pushed_images<'a>(snapshot: &'a Snapshot, spec: &'a TaskSpec) -> impl Iterator<Item = Digest> + 'a {
+    let directories = spec.dependency_files().filter(|file| file.target.is_directory);
+    let archives = directories.filter_map(|file| linked_image(snapshot, &file.payload()?));
+    spec.container().and_then(|container| Some(container.pushed_image()?.0)).into_iter().chain(archives)
+}
+
+fn linked_image(snapshot: &Snapshot, payload: &PayloadId) -> Option<Digest> {
+    Some(ArchiveLink::decode(snapshot.payload(payload)?.data.expose())?.image)
 }
 
 /// Like [`needed_with_tasks`], but `recorded` selects the images of each stack's record.

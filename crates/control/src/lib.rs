@@ -68,7 +68,7 @@ pub use http_routes::authenticators;
 pub use http_routes::forward_auth;
 pub use http_routes::route_settings;
 pub use http_routes::routing;
-pub use images::{needed_images, needed_with_tasks};
+pub use images::{needed_images, needed_with_tasks, pushed_images};
 pub use injected_bugs::InjectedBugs;
 pub use keys::gossip_keys;
 pub use keys::key_ring;

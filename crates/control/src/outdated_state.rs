@@ -288,6 +288,7 @@ fn await_unknown_tasks(state: &Snapshot, node: &NodeId, tasks: &[TaskSummary], t
                 attachments: Vec::new(),
                 failover: Default::default(),
                 parked: None,
+                stop_timeout: None,
                 run_after: None,
                 ..Task::clone(sibling)
             });

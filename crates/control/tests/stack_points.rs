@@ -227,7 +227,9 @@ async fn undo_returns_to_the_data_from_before_the_first_attempt_even_if_it_needs
 async fn stopped_stack_cannot_start_on_half_a_restore_and_stays_stopped_after_a_whole_one() {
     let swarm = backed_up_shop("a").await;
     let snapshot = swarm.snapshot();
-    swarm.commit(stop::stop(&Vec::from_iter(stop::services_of(&snapshot, "shop")), None, swarm.now()).unwrap()).await;
+    swarm
+        .commit(stop::stop(&Vec::from_iter(stop::services_of(&snapshot, "shop")), None, None, swarm.now()).unwrap())
+        .await;
     sleep(MINUTE).await;
     interrupt_switch(&swarm, false).await;
     watch(&swarm, &begin_restore(&swarm, false, None).await, u32::MAX).await;

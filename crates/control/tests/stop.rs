@@ -11,7 +11,7 @@ use swarmlite_control::change;
 pub(crate) fn stop(world: &mut World, ids: &[&ServiceId]) {
     let snapshot = world.snapshot();
     let services: Vec<&Service> = ids.iter().map(|id| &**snapshot.service(id).unwrap()).collect();
-    world.apply(&change::stop::stop(&services, None, world.now).unwrap()).unwrap();
+    world.apply(&change::stop::stop(&services, None, None, world.now).unwrap()).unwrap();
 }
 
 pub(crate) fn start(world: &mut World, ids: &[&ServiceId]) {
@@ -160,7 +160,7 @@ fn start_order_passes_through_a_job_even_if_its_last_run_failed() {
 }
 
 async fn stop_in(swarm: &Swarm, service: &str) {
-    swarm.commit(change::stop::stop(&[&swarm.service(service)], None, swarm.now()).unwrap()).await;
+    swarm.commit(change::stop::stop(&[&swarm.service(service)], None, None, swarm.now()).unwrap()).await;
     tokio::time::sleep(SECOND * 10).await;
 }
 
@@ -193,4 +193,88 @@ async fn stopped_job_does_not_delay_a_move() {
     stop_in(&swarm, "report").await;
     assert_eq!(swarm.finish(&operations::move_to(&swarm, "b").await).await, OperationOutcome::Succeeded);
     assert_eq!(swarm.running_on("report"), None);
+}
+
+#[test]
+fn drain_stops_a_dependency_last() {
+    let mut world = World::with_nodes(1);
+    let db = world.create_service("db", 1, image("v1"));
+    let after = [("db".parse().unwrap(), DependencyCondition::Running)].into();
+    let web = world.create_service_with("web", 1, image("v1"), |spec| spec.after = after);
+    world.settle();
+    let old = [&db, &web].map(|id| world.running(id)[0].id.clone());
+    let are_wanted =
+        |world: &World| old.each_ref().map(|id| world.snapshot().task(id).is_some_and(|task| task.should_run()));
+    world.set_availability(&world.node_ids()[0], Availability::Drain);
+    world.control();
+    assert_eq!(are_wanted(&world), [true, false]);
+    world.run_for(SECOND * 2);
+    assert_eq!(are_wanted(&world), [false, false]);
+}
+
+fn restart(world: &mut World, id: &ServiceId) {
+    let restarted = change::stop::restarted(&world.snapshot(), &world.service(id), Some(SECOND), world.now);
+    world.edit_service(id, |service| *service = restarted);
+}
+
+#[test]
+fn restart_takes_one_replica_at_a_time_after_the_dependencies() {
+    let mut world = World::with_nodes(2);
+    let db = world.create_service("db", 1, image("v1"));
+    let after = [("db".parse().unwrap(), DependencyCondition::Running)].into();
+    let web = world.create_service_with("web", 3, image("v1"), |spec| spec.after = after);
+    world.settle();
+    let (old, version) = (world.running(&web), world.service(&web).spec_version);
+    restart(&mut world, &web);
+    restart(&mut world, &db);
+    for round in 0..100 {
+        world.control();
+        world.agents();
+        let running = [&db, &web].map(|id| world.running(id).len());
+        assert!(running[0] + running[1] >= 3, "{running:?}");
+        world.pass(SECOND / 10);
+        if round == 5 {
+            world.change_leader();
+        }
+    }
+    let service = world.service(&web);
+    assert_eq!((service.progress.restart, service.spec_version, world.running(&web).len()), (None, version, 3));
+    for task in old.iter().map(|task| world.snapshot().task(&task.id).cloned().unwrap()) {
+        assert_eq!((task.status.state, task.stop_grace_period()), (TaskState::Shutdown, SECOND));
+    }
+}
+
+#[test]
+fn failed_restart_leaves_the_other_replicas_running() {
+    let mut world = World::with_nodes(1);
+    let web = world.create_service("web", 3, image("v1"));
+    world.settle();
+    let old = world.running(&web);
+    restart(&mut world, &web);
+    world.control();
+    world.agents();
+    world.control();
+    let successor = world.active(&web).into_iter().find(|task| old.iter().all(|old| old.id != task.id)).unwrap();
+    world.set_status(&successor.id, TaskState::Failed);
+    world.run_for(SECOND * 60);
+    let kept = world.running(&web).iter().filter(|task| old.iter().any(|old| old.id == task.id)).count();
+    assert_eq!((kept, world.service(&web).progress.restart), (2, None));
+}
+
+#[test]
+fn compose_service_restarts_at_once_on_its_node_and_then_backs_off() {
+    let mut world = World::with_nodes(3);
+    let web = world.create_service("web", 1, image("v1"));
+    world.edit_service(&web, |service| service.progress.data.is_compose = true);
+    world.run_for(SECOND * 600);
+    let node = world.running(&web)[0].node_id.clone();
+    for delay in [0, 500, 1000, 2000] {
+        world.set_status(&world.running(&web)[0].id.clone(), TaskState::Failed);
+        let crashed_at = world.now;
+        world.run();
+        while world.running(&web).is_empty() {
+            world.run_for(SECOND / 10);
+        }
+        assert_eq!((world.now.since(crashed_at).as_millis(), &world.running(&web)[0].node_id), (delay, &node));
+    }
 }

@@ -44,6 +44,7 @@ pub fn service(s: &model::Service) -> Service {
         update_status,
         service_status: None,
         is_stopped: s.is_stopped(),
+        is_restarting: s.progress.restart.is_some(),
         one_off_of: s.progress.one_off.as_ref().map(|job| job.of.to_string()).unwrap_or_default(),
         job_status: s.progress.job.map(|job| {
             // A scheduled job does not run when it is created.

@@ -4,6 +4,7 @@
 mod deployment;
 mod hazards;
 mod mode_change;
+mod restart;
 mod start_rules;
 mod with_data;
 
@@ -213,6 +214,7 @@ impl<'a> DryRun<'a> {
             rolled_back_services,
             logins,
             deployment,
+            restart,
         } = changes;
         for name in images {
             self.check("image", name.clone(), |run| run.authorize_push(&name));
@@ -257,6 +259,7 @@ impl<'a> DryRun<'a> {
         for (name, login) in logins.iter().filter(|(name, _)| !sent.contains(*name)) {
             self.check("service", name.clone(), |run| run.renew_login(name, &login.0));
         }
+        restart.iter().for_each(|request| self.restart(request));
         if let Some(deployment) = deployment.as_ref().filter(|_| self.errors.is_empty()) {
             self.report_kept_data(deployment, kept_data);
         }
@@ -416,6 +419,9 @@ impl<'a> DryRun<'a> {
 
     fn put_dependency(&mut self, kind: DependencyKind, sent: SecretOrConfigSpec) -> Result<(), ChangeError> {
         let state = self.store.snapshot();
+        if model::ArchiveLink::decode(&sent.data.0).is_some() {
+            state.require_upgrade("sending a large directory").map_err(control::change::Rejection::UpgradeRequired)?;
+        }
         if let Some(old) = state.named(kind.into(), &sent.name).and_then(|object| object.dependency()) {
             let update = secrets::build_update(&state, &old, &sent, old.meta.version, self.now)?;
             // Only the managers can tell whether a secret has changed, so a deployment sends all of them.

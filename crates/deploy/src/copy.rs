@@ -74,11 +74,10 @@ pub async fn load_project(
     name: &str,
     flags: &CopyFlags,
     sources: &[Source],
-    profiles: &[String],
     files: &dyn FileSource,
-    dialect: stack::Dialect,
+    options: LoadOptions<'_>,
 ) -> Result<LoadedProject, CommandError> {
-    let options = LoadOptions { profiles, stack_name: Some(name), dialect };
+    let options = LoadOptions { stack_name: Some(name), ..options };
     let mut variables = WithHost { files, host: None, is_used: Cell::new(false) };
     let mut loaded = stack::load_with(sources, options, &variables);
     if variables.is_used.get()

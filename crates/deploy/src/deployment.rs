@@ -5,13 +5,19 @@ mod changes;
 pub(super) mod guards;
 mod image;
 mod inputs;
+pub(super) mod one_off;
+mod options;
 pub(super) mod partial;
 mod pre_start;
 pub(super) mod problems;
 mod renames;
+pub(super) mod restart;
 pub(super) mod rollback;
+mod selected;
 mod sent_files;
 mod unrestored;
+
+pub use options::{Options, ResolveImage};
 
 use crate::change_set::{Attempt, ChangeSet, NewObjects, remove_references};
 use crate::compare::is_stable_spec;
@@ -23,7 +29,6 @@ use crate::lookup::Capability;
 use crate::record::{DeployedSpecs, DeploymentRecord};
 use crate::resolve::RegistryTimeouts;
 use crate::session::StackSession;
-use crate::variables::ProjectVariables;
 use crate::version::names;
 use crate::volume_order::volumes;
 use crate::{plan, ports, references, secrets};
@@ -31,12 +36,12 @@ use async_trait::async_trait;
 use compact::Collect;
 use docker_api::client::ClientError;
 use docker_api::{
-    CommitResponse, DryRunReport, GoDuration, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig,
-    SecretOrConfigSpec, Service, ServiceSpec, UpdateStatus,
+    CommitResponse, DryRunReport, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, Service,
+    ServiceSpec, UpdateStatus,
 };
 use futures::future::LocalBoxFuture;
 use guards::{Consent, Guards};
-use model::{DeploymentPolicy, familiar_name};
+use model::familiar_name;
 use stack::{STACK_LABEL, Stack, StackService};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,93 +56,15 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before it asks a manager again that did not answer.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 
-/// The options of a deployment.
-#[derive(Clone)]
-pub struct Options {
-    /// Whether to return a plan instead of changing anything.
-    pub plan: bool,
-    /// Whether to remove the stack's services that the Compose files do not define.
-    pub prune: bool,
-    /// When to query the registry for an image's digest.
-    pub resolve_image: ResolveImage,
-    /// Whether to send the user's registry logins. `None` sends those that an image needs.
-    pub sends_logins: Option<bool>,
-    /// Whether a rollback discards the changes that other clients made after the last deployment, and downgrades databases.
-    pub force: bool,
-    /// The decisions of the command.
-    pub policy: DeploymentPolicy,
-    /// How long the services may go without progress.
-    pub timeout: GoDuration,
-    /// How long to wait for a running job, if that differs from `timeout`.
-    pub job_timeout: Option<GoDuration>,
-    /// Whether the caller waits for the outcome, so that it can remove [`AppliedStack::retired`].
-    pub waits: bool,
-    /// The Git commit of the files, or empty.
-    pub commit: String,
-    /// How the user agrees to the hazards of a deployment.
-    pub consent: Consent,
-    /// The names of the data that the services may start without.
-    pub released_data: Vec<String>,
-    /// The variables of the files. Without them, no loss counts as an omission.
-    pub variables: Option<ProjectVariables>,
-    /// The variables that may be empty although the last deployment had a value.
-    pub allowed_empty: Vec<String>,
-    /// The backup to take before the commit.
-    pub backup: Option<std::rc::Rc<dyn backup::StackBackup>>,
-    /// Whether the caller of a rollback has stopped the stack, and restores the data of that version.
-    pub restores_data: bool,
-    /// Whether that data is the one that the stack's last restore has replaced.
-    pub undoes_restore: bool,
-    /// Whether a rollback gives secrets the values that they had in its version.
-    pub restores_secrets: bool,
-}
-
-impl Default for Options {
-    /// Returns the defaults of `stack deploy`.
-    fn default() -> Options {
-        Options {
-            plan: false,
-            prune: false,
-            resolve_image: ResolveImage::Always,
-            sends_logins: Some(false),
-            force: false,
-            policy: DeploymentPolicy::STACK_DEPLOY,
-            timeout: GoDuration::from_secs(600),
-            job_timeout: None,
-            waits: false,
-            commit: String::new(),
-            consent: Consent::Unattended,
-            released_data: Vec::new(),
-            variables: None,
-            allowed_empty: Vec::new(),
-            backup: None,
-            restores_data: false,
-            undoes_restore: false,
-            restores_secrets: false,
-        }
-    }
-}
-
-/// When to query the registry for an image's digest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum ResolveImage {
-    /// On every deployment.
-    #[default]
-    Always,
-    /// Only if the image in the file has changed.
-    Changed,
-    /// Never query the registry.
-    Never,
-}
-
 /// The images and registry credentials on the machine of the user who deploys.
 #[async_trait(?Send)]
 pub trait LocalImages {
     /// Builds the stack's images, and pins each service to the digest of its image.
     async fn build(&self, stack: &mut Stack) -> Result<(), CommandError>;
 
-    /// Pushes the built images to the swarm. Called after validation, and before anything else changes.
-    async fn push(&self) -> Result<(), CommandError>;
+    /// Pushes the built images and the stack's large archives to the swarm. Called after validation, and before anything
+    /// else changes.
+    async fn push(&self, stack: &Stack) -> Result<(), CommandError>;
 
     /// Returns the `X-Registry-Auth` header for an image, which has an empty login if the user has none.
     async fn registry_auth(&self, image: &str) -> Result<String, CommandError>;
@@ -149,6 +76,8 @@ pub enum Outcome {
     Planned(Box<DryRunReport>),
     /// The swarm accepted all changes. The services may still be converging.
     Applied(AppliedStack),
+    /// Nothing was committed, because of [`Options::needs_service_change`].
+    Unchanged,
 }
 
 /// A stack whose changes the swarm has accepted.
@@ -250,11 +179,9 @@ pub fn deploy<'a>(
         }
         let mut deployment = Deployment { images, copy, ..Deployment::new(session, options) };
         deployment.refuse_missing_inputs().await?;
+        deployment.skip_absent_dependencies(&mut stack).await?;
         deployment.check_problems(&mut stack).await?;
-        if let Some(images) = images.filter(|_| stack.services.iter().any(|service| service.build.is_some())) {
-            images.build(&mut stack).await?;
-            session.refresh().await?;
-        }
+        deployment.build(&mut stack).await?;
         if let Some(copy) = &mut deployment.copy {
             copy.refresh_after_build(ctx, copy_flags).await?;
         }
@@ -349,9 +276,19 @@ impl<'a> Deployment<'a> {
         self.ctx.lookup().supports(capability)
     }
 
+    async fn build(&mut self, stack: &mut Stack) -> Result<(), CommandError> {
+        self.prefer_published_images(stack).await?;
+        if let Some(images) = self.images.filter(|_| stack.services.iter().any(|service| service.build.is_some())) {
+            images.build(stack).await?;
+            self.session.refresh().await?;
+        }
+        Ok(())
+    }
+
     async fn run(mut self, mut stack: Stack) -> Result<Outcome, CommandError> {
         self.read_services(&stack).await?;
         compat::check_daemon(self.ctx, &stack).await?;
+        crate::grant::drop_container_names(self.ctx, self.stack, &mut stack, &self.existing).await;
         self.choose_images(&mut stack).await?;
         secrets::note_line_endings(self.ctx, &stack, &self.existing);
         if let Some(version) = self.restores.filter(|_| !self.options.force) {
@@ -359,6 +296,9 @@ impl<'a> Deployment<'a> {
         }
         if self.options.plan {
             return Ok(Outcome::Planned(Box::new(self.plan(&stack).await?)));
+        }
+        if self.options.needs_service_change && self.changes(&stack, &self.prepare(&stack).await?).services.is_empty() {
+            return Ok(Outcome::Unchanged);
         }
         let mut committed = None;
         let deployed = self.change(&stack).await.map(|response| committed = response);
@@ -392,7 +332,11 @@ impl<'a> Deployment<'a> {
         let existing = self.ctx.lookup().services(self.stack).await?;
         self.existing = existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect_map();
         let named = names(stack.services.iter().map(|service| &service.spec));
-        let left = self.existing.keys().filter(|name| !named.contains(*name)).cloned();
+        let left = self
+            .existing
+            .keys()
+            .filter(|name| !named.contains(*name) && !self.options.unselected.contains(*name))
+            .cloned();
         // A `pre_start` step is a part of its service, so it goes without `--prune`.
         let (steps, left): (Vec<String>, Vec<String>) = left.partition(|name| self.is_step_of(name, &named));
         if let Some(number) = self.restores {
@@ -428,7 +372,7 @@ impl<'a> Deployment<'a> {
                     self.read_again(stack).await?;
                     continue;
                 }
-                self.begin().await?;
+                self.begin(stack).await?;
                 earlier_files = self.earlier_files(&steps).await?;
                 if self.back_up().await? {
                     self.read_again(stack).await?;
@@ -510,13 +454,13 @@ impl<'a> Deployment<'a> {
     }
 
     /// Prepares the copy's record, and pushes the images.
-    async fn begin(&mut self) -> Result<(), CommandError> {
+    async fn begin(&mut self, stack: &Stack) -> Result<(), CommandError> {
         if let Some(copy) = &self.copy {
             copy.prepare(self.ctx).await?;
         }
         self.has_begun = true;
         if let Some(images) = self.images {
-            images.push().await?;
+            images.push(stack).await?;
         }
         match &self.copy {
             Some(copy) => copy.check_after_push(self.ctx).await,
@@ -582,12 +526,14 @@ impl<'a> Deployment<'a> {
         self.repeat_steps(&mut resolved);
         self.drop_repeated_notes(&mut resolved);
         let services = stack.services.iter().zip(&resolved).map(|(service, resolved)| resolved.pinned(&service.spec));
-        let deployed = DeployedSpecs { networks: stack.networks.clone(), services: services.collect() };
+        let mut deployed = DeployedSpecs { networks: stack.networks.clone(), services: services.collect() };
         let order = ports::order(&deployed.services, &self.existing);
         let order = crate::volume_order::order(order, &deployed.services, &self.existing);
         let ordered: Vec<&ServiceSpec> = order.iter().map(|at| &deployed.services[*at]).collect();
         let port_releases = ports::early_releases(&ports::with_moving_ports(&ordered, &self.existing), &self.existing);
-        let is_first = DeploymentRecord::read(self.ctx, self.stack).await?.is_none() && self.existing.is_empty();
+        let record = DeploymentRecord::read(self.ctx, self.stack).await?;
+        let is_first = record.is_none() && self.existing.is_empty();
+        record.iter().for_each(|record| self.add_unselected(&mut deployed, record));
         Ok(DeploySteps { new_networks, files, resolved, order, port_releases, deployed, is_first })
     }
 
@@ -677,7 +623,9 @@ impl<'a> Deployment<'a> {
         if let Some(existing) = existing {
             let is_rebuilt = self.is_rebuilt_locally(existing, &spec).await.unwrap_or(false);
             // A task stays confined for as long as it runs.
-            let is_replaced = is_rebuilt || self.copy.as_ref().is_some_and(CopyDeployment::ends_confinement);
+            let is_replaced = is_rebuilt
+                || self.options.recreated.contains(&spec.name)
+                || self.copy.as_ref().is_some_and(CopyDeployment::ends_confinement);
             spec.task_template.force_update =
                 existing.spec.task_template.force_update.saturating_add(is_replaced.into());
         }

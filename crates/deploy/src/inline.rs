@@ -4,7 +4,8 @@
 use crate::context::{Context, print_notes};
 use crate::copy::{CopyFlags, load_project};
 use crate::deployment::guards::Consent;
-use crate::deployment::partial::{restart, restart_changes, update_service};
+use crate::deployment::partial::update_service;
+use crate::deployment::restart::restart;
 use crate::deployment::rollback::rollback;
 use crate::deployment::{Options, Outcome, deploy};
 use crate::error::CommandError;
@@ -14,7 +15,10 @@ use crate::session::StackSession;
 use crate::validate::stack_name;
 use crate::variables::ProjectVariables;
 use docker_api::client::Transport;
-use docker_api::{DryRunReport, GoDuration, Secret, StackDeployRequest, StackDeployResponse, StackRollbackRequest};
+use docker_api::{
+    DryRunReport, GoDuration, RestartRequest, Secret, StackChanges, StackDeployRequest, StackDeployResponse,
+    StackRollbackRequest,
+};
 use seams::Clock;
 use stack::{BuildMode, Dialect, FileSource, ProjectDirectory, Source, Stack};
 use std::cell::RefCell;
@@ -78,7 +82,7 @@ pub async fn rollback_inline(
 fn plan_of(outcome: Outcome) -> Option<DryRunReport> {
     match outcome {
         Outcome::Planned(plan) => Some(*plan),
-        Outcome::Applied(_) => None,
+        Outcome::Applied(_) | Outcome::Unchanged => None,
     }
 }
 
@@ -145,17 +149,18 @@ async fn restart_or_plan(
     session: &StackSession<'_>,
     request: &StackDeployRequest,
 ) -> Result<Option<DryRunReport>, CommandError> {
-    let unmanaged = || {
-        CommandError::text(format!(
+    if !session.is_managed() {
+        return Err(CommandError::text(format!(
             "`swarmlite deploy` does not manage stack {}: update its services with a higher ForceUpdate",
             session.stack
-        ))
-    };
+        )));
+    }
+    let services = RestartRequest { services: request.restart.clone(), ..RestartRequest::default() };
     if request.plan {
-        let changes = restart_changes(session, &request.restart).await?.ok_or_else(unmanaged)?;
+        let changes = StackChanges { restart: Some(services), ..StackChanges::default() };
         return Ok(Some(crate::plan::request_joint(session, &changes).await?));
     }
-    restart(session, &request.restart).await?.ok_or_else(unmanaged).map(|_| None)
+    restart(session, services, None).await.map(|_| None)
 }
 
 async fn convert(
@@ -166,7 +171,8 @@ async fn convert(
     let sources = [Source { name: FILE_NAME.to_owned(), text: request.compose.0.clone().into_bytes() }];
     let variables = Rc::new(RequestVariables(request.env.clone()));
     let dialect = if request.policy.follows_compose { Dialect::Compose } else { Dialect::Swarm };
-    let loaded = load_project(ctx, name, &CopyFlags::default(), &sources, &[], &*variables, dialect).await?;
+    let options = stack::LoadOptions { dialect, ..Default::default() };
+    let loaded = load_project(ctx, name, &CopyFlags::default(), &sources, &*variables, options).await?;
     print_notes(ctx, &loaded.notes);
     let (stack, notes) =
         stack::convert_with(name, &loaded, &ProjectDirectory::NONE, &*variables, BuildMode::Never, dialect)?;

@@ -23,6 +23,8 @@ pub trait Workspace: FileSource {
 pub struct Project {
     sources: Vec<Source>,
     profiles: Vec<String>,
+    /// The services that the command names, which enables their profiles.
+    named: Vec<String>,
     files: Rc<dyn Workspace>,
 }
 
@@ -41,8 +43,10 @@ pub struct ConvertedProject {
 /// The objects that a project's files define, by their names in the swarm.
 #[derive(Debug, Default)]
 pub struct Definitions {
-    /// The services, each with its `image` if it has one.
-    pub services: BTreeMap<String, Option<String>>,
+    /// The services.
+    pub services: BTreeSet<String>,
+    /// The keys of the secrets and configs whose source is a `file`, such as `secrets.token`.
+    pub files: BTreeSet<String>,
     /// The named volumes.
     pub volumes: BTreeSet<String>,
 }
@@ -67,7 +71,17 @@ pub fn find_service<'a>(stack: &str, services: &[&'a str], name: &str) -> Result
 impl Project {
     /// Creates a project. Without `sources`, it has the default files of the working directory.
     pub fn new(sources: Vec<Source>, profiles: Vec<String>, files: Box<dyn Workspace>) -> Project {
-        Project { sources, profiles, files: files.into() }
+        Project { sources, profiles, named: Vec::new(), files: files.into() }
+    }
+
+    /// Enables the profiles of these services.
+    pub fn enable(&mut self, services: &[String]) {
+        services.clone_into(&mut self.named);
+    }
+
+    /// Returns the value that the environment or `.env` gives to a variable.
+    pub fn variable(&self, name: &str) -> Option<String> {
+        self.files.variable(name).or_else(|| stack::default_variables(&self.sources, &*self.files).remove(name))
     }
 
     /// Returns the stack that the user has named, or else the project's name. Returns `None` outside a project.
@@ -103,7 +117,8 @@ impl Project {
         builds: BuildMode,
         dialect: Dialect,
     ) -> Result<ConvertedProject, CommandError> {
-        let loaded = load_project(ctx, name, copy, &self.sources, &self.profiles, &*self.files, dialect).await?;
+        let options = LoadOptions { profiles: &self.profiles, services: &self.named, stack_name: None, dialect };
+        let loaded = load_project(ctx, name, copy, &self.sources, &*self.files, options).await?;
         print_notes(ctx, &loaded.notes);
         let directory = self.directory(&loaded)?;
         let (stack, notes) = stack::convert_leniently(name, &loaded, &directory, &*self.files, builds, dialect);
@@ -137,10 +152,14 @@ impl Project {
             _ => [].iter(),
         };
         let text = |entry: &stack::Entry, key: &str| entry.node.get(key)?.value.text();
-        let service = |own: &stack::Entry| (model::compose_service_name(stack, &own.key), text(own, "image"));
+        let service = |own: &stack::Entry| model::compose_service_name(stack, &own.key);
+        let files = |kind| {
+            entries(kind).filter(|own| text(own, "file").is_some()).map(move |own| format!("{kind}.{}", own.key))
+        };
         let volume = |own: &stack::Entry| text(own, "name").unwrap_or_else(|| format!("{stack}_{}", own.key));
         Ok(Definitions {
-            services: entries("services").map(service).collect_map(),
+            services: entries("services").map(service).collect_set(),
+            files: files("secrets").chain(files("configs")).collect_set(),
             volumes: entries("volumes").map(volume).collect_set(),
         })
     }
@@ -155,14 +174,20 @@ impl Project {
     }
 
     fn load_all_profiles(&self, stack: &str) -> Result<LoadedProject, CommandError> {
-        let options = LoadOptions { profiles: &["*".to_owned()], stack_name: Some(stack), dialect: Dialect::Compose };
+        let options = LoadOptions {
+            services: &[],
+            profiles: &["*".to_owned()],
+            stack_name: Some(stack),
+            dialect: Dialect::Compose,
+        };
         Ok(stack::load_with(&self.sources, options, &*self.files)?)
     }
 
     /// Returns the problems that would prevent `stack deploy`, as far as they show without a daemon.
     pub fn validate(&self, ctx: &dyn Context, directory: &ProjectDirectory) -> Result<Vec<Diagnostic>, CommandError> {
         // In a deployment, an unset `COMPOSE_PROJECT_NAME` is the stack's name.
-        let options = LoadOptions { profiles: &self.profiles, stack_name: Some("stack"), dialect: Dialect::Swarm };
+        let options =
+            LoadOptions { services: &[], profiles: &self.profiles, stack_name: Some("stack"), dialect: Dialect::Swarm };
         let named = stack::load_with(&self.sources, options, &*self.files)?;
         Ok(match stack::convert_with("stack", &named, directory, &*self.files, BuildMode::IfNoImage, Dialect::Swarm) {
             Ok((stack, notes)) => {

@@ -60,7 +60,7 @@ pub struct VersionStamp {
     /// The variables and files of its deployment.
     #[serde(flatten)]
     pub inputs: Inputs,
-    /// The version whose release it only restarted. A rollback goes back from that one.
+    /// The version whose release it only restarted, as release 0.6.0 recorded it. A rollback goes back from that one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart_of: Option<u64>,
 }
@@ -363,7 +363,7 @@ impl DeploymentRecord {
         Some(origin)
     }
 
-    /// Adds a version, and gives it the next number and the time. A series of failures or restarts does not push the
+    /// Adds a version, and gives it the next number and the time. A series of failures does not push the
     /// last two good releases out.
     pub(super) fn push(&mut self, ctx: &dyn Context, stamp: VersionStamp, specs: DeployedSpecs) {
         let needed: Vec<u64> =

@@ -21,6 +21,7 @@ pub struct StackSession<'a> {
     /// `None` for Docker, which also cannot commit a set of changes.
     state: RefCell<Option<Rc<StackState>>>,
     notes: RefCell<BTreeSet<String>>,
+    prints_notes: bool,
 }
 
 impl<'a> StackSession<'a> {
@@ -35,7 +36,16 @@ impl<'a> StackSession<'a> {
     }
 
     fn without_state(inner: &'a dyn Context, stack: &'a str) -> StackSession<'a> {
-        StackSession { inner, stack, state: RefCell::default(), notes: RefCell::default() }
+        StackSession { inner, stack, state: RefCell::default(), notes: RefCell::default(), prints_notes: true }
+    }
+
+    /// Returns a session with the same state that reports no notes.
+    pub fn without_notes(&self) -> StackSession<'a> {
+        StackSession {
+            state: self.state.clone(),
+            prints_notes: false,
+            ..StackSession::without_state(self.inner, self.stack)
+        }
     }
 
     pub(crate) async fn refresh(&self) -> Result<(), ClientError> {
@@ -62,6 +72,11 @@ impl<'a> StackSession<'a> {
         self.check_preview(&format!("{revision} {}", images.join(" ")))
     }
 
+    /// Returns true if `swarmlite deploy` manages the stack.
+    pub fn is_managed(&self) -> bool {
+        self.state().is_some_and(|state| state.policy.rolls_back_stack)
+    }
+
     /// Returns true if the stack is known to have services.
     pub(crate) fn is_deployed(&self) -> bool {
         self.state.borrow().as_ref().is_some_and(|state| !state.services.is_empty())
@@ -86,7 +101,7 @@ impl Context for StackSession<'_> {
     }
 
     fn warn(&self, text: &str) {
-        if self.notes.borrow_mut().insert(text.to_owned()) {
+        if self.prints_notes && self.notes.borrow_mut().insert(text.to_owned()) {
             self.inner.warn(text);
         }
     }

@@ -139,7 +139,7 @@ pub(super) fn built_images(stack: &Stack) -> Vec<String> {
     let built = stack.services.iter().filter(|service| service.build.is_some());
     let containers = built.filter_map(|service| service.spec.task_template.container_spec.as_ref());
     let names = containers.map(|container| ImageReference::new(&container.image).without_digest().to_owned());
-    names.collect_set().into_iter().collect()
+    names.chain(stack.archives.values().map(|archive| archive.image.clone())).collect_set().into_iter().collect()
 }
 
 /// Returns a secret or config whose data is valid both in a file and in a variable. It keeps the label that a

@@ -115,7 +115,12 @@ impl ProjectVariables {
     }
 
     fn load(&self, files: &dyn FileSource) -> Option<Node> {
-        let options = LoadOptions { profiles: &self.profiles, stack_name: Some(&self.stack), dialect: self.dialect };
+        let options = LoadOptions {
+            services: &[],
+            profiles: &self.profiles,
+            stack_name: Some(&self.stack),
+            dialect: self.dialect,
+        };
         stack::load_with(&self.sources, options, files).ok().map(|loaded| loaded.tree)
     }
 }

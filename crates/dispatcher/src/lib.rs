@@ -131,9 +131,9 @@ pub const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 pub const MAX_REGISTRATIONS: usize = 8;
 /// The window of [`MAX_REGISTRATIONS`] (SwarmKit manager/dispatcher/nodes.go).
 pub const REGISTRATION_WINDOW: Duration = Duration::from_secs(8);
-/// After sending assignments to an agent, the manager batches further changes for this long (SwarmKit's batching
-/// interval). The first change after an idle period is sent immediately.
-pub const BATCH_INTERVAL: Duration = Duration::from_millis(100);
+/// After sending assignments to an agent, the manager batches further changes for this long. The first change
+/// after an idle period is sent immediately. SwarmKit's 100 ms would delay each step of a restart.
+pub const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// A batch with this many changes is sent before the interval ends (as in SwarmKit).
 pub const BATCH_CHANGES: usize = 100;
 /// Maximum number of statuses queued for the leader on one manager (SwarmKit's `maxBatchItems`).

@@ -174,6 +174,7 @@ mod tests {
         certificate.spec.labels.insert(model::DependencySpec::CERTIFICATE.into(), "a.org".into());
         let stopped = |page: &str| {
             let stop = model::ServiceStop {
+                timeout: None,
                 cause: model::StopCause::User,
                 at: Timestamp(1),
                 spec_version: 0,

@@ -146,7 +146,7 @@ pub use unsupported::{
     Unsupported, unsupported_in_attachment, unsupported_in_endpoint, unsupported_in_network,
     unsupported_in_service_spec,
 };
-pub use validation::{StackChanges, ValidateResponse, ValidationError};
+pub use validation::{RestartRequest, StackChanges, ValidateResponse, ValidationError};
 pub use volume::{
     AnonymousMount, BackupSummary, FailedAttempt, OperationVolume, RemovedCopy, RetiredVolume, RetiredVolumeList,
     StackVolume, StackVolumeList, SwarmVolume, UnsearchedNode, VolumeBackup, VolumeCopy, VolumeMovePlan,

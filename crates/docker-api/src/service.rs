@@ -29,6 +29,8 @@ bodies! {
         "JobStatus" job_status: Option<JobStatus>, "omit";
         /// Swarmlite only: whether a user has stopped the service.
         "Stopped" is_stopped: bool, "omit";
+        /// Swarmlite extension: whether some replicas are still to be restarted, or are not ready again.
+        "Restarting" is_restarting: bool, "omit";
         /// Swarmlite only: for the job of a one-off command, the name of the service whose settings it has.
         "OneOffOf" one_off_of: String, "omit";
     }

@@ -39,6 +39,22 @@ bodies! {
         "Logins" logins: BTreeMap<String, Secret>, "omit";
         /// Present if the changes deploy a version of a stack.
         "Deployment" deployment: Option<DeploymentRequest>, "omit";
+        /// The services to restart, after the other changes.
+        "Restart" restart: Option<RestartRequest>, "omit";
+    }
+
+    /// A request to restart services of a stack in their containers.
+    pub struct RestartRequest {
+        /// The names of the services. A stopped one starts, and a job runs again.
+        "Services" services: Vec<String>;
+        /// Whether to leave out the services that depend on them with `restart: true`.
+        "NoDependents" skips_dependents: bool, "omit";
+        /// The grace period of the tasks, in place of their own.
+        "Timeout" timeout: Option<crate::GoDuration>, "omit";
+        /// The stack whose services the other changes update, if there are any.
+        "Stack" stack: String, "omit";
+        /// The revision of that stack from which those changes were derived.
+        "Revision" revision: String, "omit";
     }
 
     /// The result of a [`StackChanges`].

@@ -3,6 +3,7 @@
 
 use crate::{ContainerPhase, ContainerSummary, EngineError};
 use async_trait::async_trait;
+use model::TASK_NAME_LABEL;
 use model::{
     ComposeMember, ForeignContainer, ForeignImage, ForeignMount, FoundData, PortConfig, VolumeFailure, VolumeName,
 };
@@ -15,7 +16,6 @@ pub(crate) const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 const VERSION_LABEL: &str = "com.docker.compose.version";
 /// A container with one of these labels belongs to Swarmlite or to Docker Swarm.
 pub(crate) const SWARM_LABELS: [&str; 2] = ["com.docker.swarm.task.id", labels::CONTAINER_NODE];
-const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
 
 /// Receives each result of [`crate::Engine::watch_foreign_use`], with the containers that it is based on.
 pub type ForeignUseReport<'a> = dyn Fn(model::ForeignUse, Vec<ForeignSummary>) + Sync + 'a;
@@ -141,7 +141,8 @@ impl ForeignSummary {
         let ContainerSummary { id, name, labels, phase, .. } = listed;
         let (has, text) = (|key: &str| labels.contains_key(key), |key: &str| labels.get(key).cloned());
         // A container inherits the labels that `docker commit` or `docker compose build` has put into its image.
-        let is_from_commit = text(TASK_NAME_LABEL).is_some_and(|task| !name.contains(&task));
+        let is_from_commit =
+            model::has_copied_labels(&name, &labels) && text(TASK_NAME_LABEL).is_some_and(|task| !name.contains(&task));
         let is_from_build = has(VERSION_LABEL) && !has(ONE_OFF_LABEL) && !has(DIRECTORY_LABEL);
         if SWARM_LABELS.into_iter().any(has) && !is_from_commit {
             return None;

@@ -9,7 +9,7 @@
 #![forbid(unsafe_code)]
 
 mod blame;
-mod changed_files;
+mod companions;
 pub mod compose_project;
 pub mod data_search;
 mod docker;
@@ -31,7 +31,6 @@ mod usage;
 mod volumes;
 
 pub use blame::Blame;
-pub use changed_files::CopyScope;
 pub use docker::registry::registry_answer;
 pub use docker::{DockerEngine, DockerOptions, InvalidDockerHost};
 pub use embedded::EmbeddedEngine;
@@ -80,10 +79,16 @@ pub trait Engine:
     async fn create(&self, container: &NewContainer) -> Result<String, EngineError>;
     /// Returns a reason why the container could not start, as far as that is known without its image. Creates nothing.
     async fn start_obstacle(&self, container: &NewContainer) -> Result<Option<String>, EngineError>;
-    /// Durably repeats the changes that the stopped container `from` has made to its files in the container `to`, which
-    /// has not started. Does nothing in any other phase. It never writes to a mount, and omits sockets, devices and the
-    /// companions of a mounted file that has changed since. After a failure, `to` may have some of the files.
-    async fn copy_changed_files(&self, from: &str, to: &str, scope: CopyScope) -> Result<(), EngineError>;
+    /// Durably copies the companions of mounted single files, such as `app.db-wal`, from the stopped container `from` to
+    /// the container `to`, which has not started. Does nothing in any other phase. It omits the companions of a file that
+    /// has changed since. After a failure, `to` may have some of the files.
+    async fn copy_companions(&self, from: &str, to: &str) -> Result<(), EngineError>;
+
+    /// Returns false if a single file that a stopped container mounts has changed since, and the container's companions
+    /// would damage it.
+    async fn has_current_companions(&self, _id: &str) -> Result<bool, EngineError> {
+        Ok(true)
+    }
     /// Saves the companions that a stopped container has beside a single file, such as `app.db-wal`, in that file's
     /// volume. Does nothing if the container has not run, or if the file has changed since.
     async fn save_companions(&self, _id: &str) -> Result<(), EngineError> {
@@ -97,6 +102,9 @@ pub trait Engine:
     async fn start(&self, id: &str) -> Result<(), EngineError>;
     /// Stops a container, killing it after `grace`. Succeeds if it is not running or does not exist.
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), EngineError>;
+    /// Renames a container. It takes the name from an idle container that only [holds](Host::guard_compose_services) it.
+    async fn rename(&self, id: &str, name: &str) -> Result<(), EngineError>;
+
     /// Force-removes a container, but none of its volumes. Succeeds if it does not exist.
     async fn remove(&self, id: &str) -> Result<(), EngineError>;
 

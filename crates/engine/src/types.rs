@@ -49,10 +49,16 @@ pub struct ContainerState {
     pub name: String,
     /// All its labels.
     pub labels: BTreeMap<String, String>,
+    /// Whether the engine has begun to remove it, so that it cannot start again.
+    pub is_dead: bool,
     /// Its lifecycle phase.
     pub phase: ContainerPhase,
     /// The process ID on the host; 0 if it is not running.
     pub pid: i64,
+    /// The time of its last start, or zero.
+    pub started_at: model::Timestamp,
+    /// The names of the networks that it is connected to, or will be when it starts.
+    pub networks: Vec<String>,
     /// The exit code, once it has exited.
     pub exit_code: Option<i64>,
     /// The engine's error message for the container, or empty.

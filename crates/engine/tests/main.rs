@@ -2,7 +2,7 @@
 
 mod concurrent_starts;
 mod docker;
-mod docker_changed_files;
+mod docker_companions;
 mod docker_fields;
 mod docker_images;
 mod docker_logs;

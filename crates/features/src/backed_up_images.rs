@@ -13,7 +13,7 @@ pub fn select(snapshot: &Snapshot) -> Vec<&Arc<Image>> {
         stack.zip(snapshot.cluster()).is_some_and(|(stack, cluster)| cluster.stack_copies.contains_key(stack))
     };
     let specs = snapshot.services().filter(|service| !is_copy(service)).flat_map(|service| service.specs());
-    let ids: BTreeSet<Digest> = specs.filter_map(|spec| Some(spec.task.container()?.pushed_image()?.0)).collect_set();
+    let ids: BTreeSet<Digest> = specs.flat_map(|spec| control::pushed_images(snapshot, &spec.task)).collect_set();
     ids.iter().filter_map(|id| snapshot.image(id)).collect()
 }
 

@@ -13,7 +13,7 @@ pub fn downloadable_images(snapshot: &Snapshot, node: &NodeId) -> BTreeSet<Diges
         snapshot.tasks_on_node(node).filter(|task| task.is_active() && task.status.state >= TaskState::Assigned);
     let operations = snapshot.volume_operations().filter(|op| op.is_in_progress() && op.target.as_ref() == Some(node));
     let specs = tasks.map(|task| task.spec.clone()).chain(operations.flat_map(|op| arriving_specs(snapshot, op)));
-    specs.filter_map(|spec| Some(spec.container()?.pushed_image()?.0)).collect_set()
+    specs.flat_map(|spec| Vec::from_iter(control::pushed_images(snapshot, &spec))).collect_set()
 }
 
 #[cfg(test)]

@@ -43,6 +43,8 @@ pub struct Command {
     pub has_input: bool,
     /// Whether it may write to the service's data beside a task, even with the service's own command.
     pub shares_volumes: bool,
+    /// Whether it starts at once and runs to its end, without a client. Its output then goes to the service's log driver.
+    pub is_detached: bool,
 }
 
 /// The reason why a command cannot run.
@@ -52,6 +54,22 @@ pub enum CommandError {
     Unsuitable(String),
     /// The swarm rejects the job.
     Rejected(Rejection),
+}
+
+/// Returns the service from which a command is derived if its Compose file has this spec. It need not be deployed.
+///
+/// # Errors
+/// Fails if the swarm would reject such a new service.
+pub fn with_spec(state: &Snapshot, id: &ServiceId, spec: ServiceSpec, now: Timestamp) -> Result<Service, CommandError> {
+    let Some(deployed) = state.service_named(&spec.name) else {
+        // The job has no ports and routes, so they must not conflict with other services.
+        let plain =
+            ServiceSpec { mode: spec.mode.clone(), ..job_spec(spec.name.clone(), &spec, TaskSpec::clone(&spec.task)) };
+        return Ok(service::build(state, id.clone(), plain, now).map_err(CommandError::Rejected)?.1);
+    };
+    let mut source = Service { spec, previous_spec: None, ..Service::clone(deployed) };
+    (source.progress.waits, source.progress.canary) = (None, None);
+    Ok(source)
 }
 
 /// Returns the transaction that creates the job with this ID, and notes on mounts that differ from the service's.
@@ -82,6 +100,12 @@ pub fn create(
     let shares_volumes = command.shares_volumes || has_other_writer(state, source);
     let notes = describe_anonymous_volumes(state, source, &spec.task);
     let mut task = isolated(&spec.task, container);
+    if command.is_detached {
+        state
+            .require_upgrade("running a detached command")
+            .map_err(|error| CommandError::Rejected(Rejection::UpgradeRequired(error)))?;
+        task.log_driver.clone_from(&spec.task.log_driver);
+    }
     let home = data_node(state, source, &task);
     if forbids_default_command && home.iter().filter_map(|id| state.node(id)).any(|node| node.format() < FORMAT) {
         let upgrade = state.require_upgrade("running a command on the data of a running task");
@@ -94,7 +118,8 @@ pub fn create(
         service::build(state, id.clone(), job_spec(name, spec, task), now).map_err(CommandError::Rejected)?;
     job.progress.one_off = Some(Box::new(OneOffJob {
         of: spec.name.clone(),
-        is_attached: false,
+        is_attached: command.is_detached,
+        is_detached: command.is_detached,
         expires_at: now.plus(LEASE),
         is_overdue: false,
         task: OneOffTask { shares_volumes, follows_data: home.is_some(), forbids_default_command },
@@ -176,7 +201,10 @@ fn written_sources(service: &Service) -> impl Iterator<Item = String> {
 pub fn has_data_of(state: &Snapshot, service: &Service) -> bool {
     let written = written_sources(service).collect_set();
     let jobs = state.services().filter(|job| job.progress.one_off.as_ref().is_some_and(|job| !job.task.shares_volumes));
-    jobs.flat_map(|job| job.spec.task.mounts()).any(|mount| written.contains(&mount.source))
+    let has_ended = |job: &Service| state.tasks_of_service(&job.id).any(|task| task.status.state.is_terminal());
+    jobs.filter(|job| !has_ended(job))
+        .flat_map(|job| job.spec.task.mounts())
+        .any(|mount| written.contains(&mount.source))
 }
 
 /// Describes the service's anonymous volumes that are not kept, for which the command gets new ones.

@@ -13,6 +13,7 @@ mod catalog;
 mod chunk_store;
 mod claims;
 mod error;
+mod files;
 mod manifest;
 mod peer;
 mod repository;
@@ -22,6 +23,7 @@ mod unpacked;
 
 pub use archive::write_archive;
 pub use error::ImageError;
+pub use files::{FilesImage, download_files};
 pub use manifest::{Blob, BlobHasher, CHUNK_BYTES, Compression, ImageConfig, Layer, Manifest, digest_of};
 pub use model::{Digest, familiar_name};
 pub use peer::{Downloader, Hold, ImagePeer, REPLICATION_TIMEOUT};

@@ -89,7 +89,7 @@ fn check_service(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergenc
     // If an update is waiting for an unschedulable task, that also explains the outdated tasks and the unfinished
     // update.
     let updating = service.current_update().is_some_and(|u| u.state.is_in_progress());
-    if updating && of_service.iter().any(|u| u.explained) {
+    if (updating || service.progress.restart.is_some()) && of_service.iter().any(|u| u.explained) {
         of_service.iter_mut().filter(|u| u.awaits_update).for_each(|u| u.explained = true);
     }
     // A job's unschedulable tasks count toward its concurrency limit, and can keep it from creating more tasks. They
@@ -176,6 +176,10 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
         }
         (None, Some(u)) if u.is_in_progress() => {
             Divergence { awaits_update: true, ..divergence(None, "its update is in progress".into(), false) }
+        }
+        _ if service.progress.restart.is_some() => {
+            let explained = out.iter().any(|other| other.service == service.id && other.explained);
+            divergence(None, "its restart is in progress".into(), explained)
         }
         _ => return,
     };

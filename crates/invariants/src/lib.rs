@@ -1,7 +1,7 @@
 //! The system's invariants, as pure checks on snapshots and commits.
 //!
 //! **Owns** the invariants that are visible in the replicated state. Each has an ID, which the documentation also uses.
-//! The safety invariants are S4, S10, S12–S23, S25–S27, S30, S32–S34, S37–S39, S45–S52, S54 and S60. The liveness
+//! The safety invariants are S4, S10, S12–S23, S25–S27, S30, S32–S34, S37–S39, S45–S52, S54, S60 and S61. The liveness
 //! invariants are L4, L5 and L9 ([`check_converged`]), and L12 ([`check_network_view`]). The simulation runs the checks
 //! at every step. The chaos tests run them at the end of a test.
 //!
@@ -22,6 +22,7 @@ mod local_data;
 mod lost_tasks;
 mod network_view;
 mod placement;
+mod restarts;
 mod secrets;
 mod slots;
 mod state;
@@ -70,7 +71,7 @@ impl fmt::Display for Violation {
 
 /// Checks the invariants of one commit: S12 (identity), S13 and S14 (task states), S17 (slots), S19, S20 and S48
 /// (placement), S21 and S49 (updates), S25 (removed nodes), S38 and S39 (volume operations), S45 (autoscaling), S46
-/// (canaries), S47 (failover), S50 (stops), S54 (drains) and S60 (lost tasks). `before` and `after` are the states
+/// (canaries), S47 (failover), S50 (stops), S54 (drains), S60 (lost tasks) and S61 (restarts). `before` and `after` are the states
 /// around the commit.
 pub fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -86,6 +87,7 @@ pub fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec
     failover::check_commit(before, commit, after, &mut violations);
     lost_tasks::check_commit(before, commit, after, &mut violations);
     drain::check_commit(before, commit, after, &mut violations);
+    restarts::check_commit(commit, after, &mut violations);
     autoscale::check_commit(commit, &mut violations);
     volume_operations::check_commit(before, commit, after, &mut violations);
     violations

@@ -164,9 +164,11 @@ fn earlier_on_node<'a>(commit: &'a Commit, after: &'a Snapshot, task: &'a Task) 
     })
 }
 
-/// Returns true if a task of the same slot was stopped on the same node with its service.
+/// Returns true if a task of the same slot was stopped on the same node with its service, or for a restart.
 fn follows_stop(commit: &Commit, after: &Snapshot, task: &Task) -> bool {
-    earlier_on_node(commit, after, task).any(|old| old.status.stop_reason() == Some(model::StopReason::ServiceStopped))
+    earlier_on_node(commit, after, task).any(|old| {
+        matches!(old.status.stop_reason(), Some(model::StopReason::ServiceStopped | model::StopReason::Restart))
+    })
 }
 
 fn check_node(commit: &Commit, after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Vec<Violation>) {

@@ -77,6 +77,12 @@ declare! {
             description: "The exposed ports that a project's own proxy sees, such as `80/tcp` (set by `deploy`)",
             default: "None",
         }
+        CONTAINER_NAME = "swarmlite.container-name" {
+            objects: &[Container], value: Text, flag: Flag::None,
+            set_by: Writer, in_copy: Removed(None), in_bundle: Hidden,
+            description: "The name of the first replica's container on its node (set by `deploy` from `container_name`)",
+            default: "The task's name",
+        }
         CONTAINER_NODE = "com.swarmlite.node" {
             objects: &[Container], value: Text, flag: Flag::None,
             set_by: Swarmlite, in_copy: NotInStack, in_bundle: Hidden,

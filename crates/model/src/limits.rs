@@ -162,6 +162,8 @@ pub const NODE_ORPHAN_PERIOD: Duration = Duration::from_secs(24 * 3600);
 pub const SECRET_BYTES_LIMIT: usize = 500 * 1024;
 /// The exclusive upper bound on the size of a config (SwarmKit `MaxConfigSize`).
 pub const CONFIG_BYTES_LIMIT: usize = 1000 * 1024;
+/// The maximum size of the archive of a relative mount. One that exceeds a config has an [`crate::ArchiveLink`].
+pub const ARCHIVE_BYTES_MAX: usize = 128 << 20;
 /// The maximum length of a secret or config name (SwarmKit controlapi/common.go).
 pub const DEPENDENCY_NAME_CHARS_MAX: usize = 64;
 /// The maximum number of secrets and configs of a service. Each is a file, and possibly a mount, on the node. Docker

@@ -76,6 +76,9 @@ pub struct ServiceProgress {
     /// A user's request to keep the service from running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop: Option<Box<crate::ServiceStop>>,
+    /// A user's request to restart the service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart: Option<Box<crate::ServiceRestart>>,
     /// When a user last started the service after a stop. An outage counts from then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resumed_at: Option<Timestamp>,

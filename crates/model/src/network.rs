@@ -292,6 +292,12 @@ impl NetworkTarget {
 // === impl NetworkSpec ===
 
 impl NetworkSpec {
+    /// Returns false if no node's standalone containers can join the network. Those of a Compose project are open on the
+    /// nodes that run it.
+    pub fn may_have_standalone_containers(&self) -> bool {
+        self.attachable || !self.ingress && self.labels.contains_key(crate::STACK_LABEL)
+    }
+
     /// Creates a spec with the given name and default settings.
     pub fn named(name: NetworkName) -> NetworkSpec {
         NetworkSpec {

@@ -14,6 +14,9 @@ pub struct OneOffJob {
     pub expires_at: Timestamp,
     /// Whether the lease has ended, and `expires_at` is the end of a grace period.
     pub is_overdue: bool,
+    /// Whether the command runs without a client. The lease then begins when its task has ended.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub is_detached: bool,
     /// The settings that its task inherits.
     pub task: OneOffTask,
 }

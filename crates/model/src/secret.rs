@@ -297,6 +297,11 @@ impl Data {
         if (1..limits::SECRET_BYTES_LIMIT).contains(&bytes.len()) { Ok(Data(bytes)) } else { Err(InvalidData::Secret) }
     }
 
+    /// Creates the data that an [`crate::ArchiveLink`] stands for. It is never stored in the swarm's state.
+    pub fn of_archive(bytes: Vec<u8>) -> Data {
+        Data(bytes.into())
+    }
+
     /// Creates config data, which must be non-empty and shorter than [`limits::CONFIG_BYTES_LIMIT`].
     pub fn of_config(bytes: impl Into<Arc<[u8]>>) -> Result<Data, InvalidData> {
         let bytes = bytes.into();

@@ -1,7 +1,19 @@
-//! The state of a service that a user has stopped. `control::orchestrator::stop` describes the design.
+//! The state of a service that a user has stopped or restarts. `stop` and `user_restart` in `control::orchestrator`
+//! describe the design.
 
-use crate::{Service, Timestamp};
+use crate::{Service, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A user's request to restart the replicas of a service. It ends when all of them are ready again, or one has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceRestart {
+    /// The task that represented each slot at the time of the request.
+    pub tasks: BTreeSet<TaskId>,
+    /// The grace period of the stops, in place of the spec's.
+    pub timeout: Option<Duration>,
+}
 
 /// A user's request to keep a service from running. It ends when the service's tasks may start again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +29,9 @@ pub struct ServiceStop {
     /// The cause of the stop.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub cause: StopCause,
+    /// The grace period of the tasks, in place of the spec's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<Duration>,
 }
 
 /// The cause of a [`ServiceStop`].

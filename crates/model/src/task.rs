@@ -18,8 +18,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// A single run of a container or engine plugin on one node. A task is never restarted: its slot gets a new task.
+/// A single run of a container or engine plugin on one node. For a restart, its slot gets a new task, which
+/// [may resume](Task::fits_container_of) the container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     /// The task ID, which is never reused.
@@ -64,6 +66,9 @@ pub struct Task {
     /// Why the task is kept although its slot was removed. Set together with the desired state `Remove`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parked: Option<crate::Parked>,
+    /// The grace period that a user has chosen for this stop, in place of the spec's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_timeout: Option<Duration>,
     /// The task's part in failovers.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub failover: Failover,
@@ -196,6 +201,9 @@ pub struct ContainerStatus {
     /// The end of the container's output, if the task failed. The managers store it only for some tasks.
     #[serde(default, skip_serializing_if = "crate::LastLines::is_empty")]
     pub last_lines: crate::LastLines,
+    /// Present if an earlier task has created the container. The node does not report it to the managers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resumption: Option<Box<crate::Resumption>>,
 }
 
 /// A port that the engine published.
@@ -222,6 +230,8 @@ pub enum StopReason {
     Preempted,
     /// A user has stopped the task's service. The task is replaced regardless of its restart policy.
     ServiceStopped,
+    /// A user restarts the task's service. The task is replaced regardless of its restart policy.
+    Restart,
 }
 
 /// The state of a task, in lifecycle order. The names match SwarmKit's.
@@ -348,6 +358,7 @@ impl TaskStatus {
             TaskCause::VolumeOperation => Some(StopReason::VolumeOperation),
             TaskCause::Preempted => Some(StopReason::Preempted),
             TaskCause::ServiceStopped => Some(StopReason::ServiceStopped),
+            TaskCause::Restart => Some(StopReason::Restart),
             _ => None,
         }
     }
@@ -368,6 +379,7 @@ impl TaskStatus {
             StopReason::ServiceStopped => {
                 (TaskCause::ServiceStopped, "stopping with its service", "the service was stopped")
             }
+            StopReason::Restart => (TaskCause::Restart, "stopping for a restart", "the service was restarted"),
             StopReason::Preempted => (
                 TaskCause::Preempted,
                 "stopping to free reserved resources",
@@ -399,6 +411,11 @@ impl Task {
     /// Replaces the facts about the task's data.
     pub fn set_data(&mut self, data: crate::TaskData) {
         self.data = (!crate::meta::is_default(&data)).then(|| Arc::new(data));
+    }
+
+    /// Returns the time between the stop signal and `SIGKILL`.
+    pub fn stop_grace_period(&self) -> Duration {
+        self.stop_timeout.unwrap_or_else(|| self.spec.stop_grace_period())
     }
 
     /// Returns the slot that the task fills.

@@ -14,6 +14,8 @@ pub enum TaskCause {
     Preempted,
     /// The task was stopped for [`crate::StopReason::ServiceStopped`].
     ServiceStopped,
+    /// The task was stopped for [`crate::StopReason::Restart`].
+    Restart,
     /// The task ran in a Docker swarm until the migration interrupted it.
     Migration,
     /// The task could run on any node, but nodes are full, or none is available.

@@ -141,6 +141,7 @@ pub fn task() -> Task {
         inherited_volumes: crate::AnonymousVolumes::new(),
         data: None,
         parked: None,
+        stop_timeout: None,
         failover: crate::Failover::default(),
         run_after: None,
         failures: 0,

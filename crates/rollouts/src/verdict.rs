@@ -231,7 +231,7 @@ fn timed_out<'a>(assessor: &Assessor<'_>, all: &'a [Judged<'a>]) -> Option<Vec<(
         let config = effective_config(own.service);
         let stopping = snapshot.tasks_of_service(&own.service.id);
         let stopping = stopping.filter(|task| !task.should_run() && task.status.state == TaskState::Running);
-        let grace = stopping.map(|task| task.spec.stop_grace_period()).max().unwrap_or_default();
+        let grace = stopping.map(|task| task.stop_grace_period()).max().unwrap_or_default();
         // A task must outlast one that failed before the deployment. That wait is the leader's, not the service's.
         let is_on_probation = own.assessment.phase == Phase::Verifying
             && own.assessment.failed.is_none()

@@ -37,13 +37,14 @@ mod write;
 mod yaml;
 
 pub use convert::{
-    BuildMode, DEPENDS_ON_LABEL, DependencyCondition, IMAGE_LABEL, ImageBuild, Origin, PullPolicy, RelativeSource,
-    SECRET_ENV_LABEL, STACK_LABEL, Stack, StackService, convert, convert_leniently, convert_with, pre_start_owner,
+    BuildMode, DEPENDS_ON_LABEL, DependencyCondition, IMAGE_LABEL, ImageBuild, LargeArchive, Origin, PullPolicy,
+    RelativeSource, SECRET_ENV_LABEL, STACK_LABEL, Stack, StackService, convert, convert_leniently, convert_with,
+    pre_start_owner,
 };
 pub use dialect::Dialect;
 pub use document::Source;
 pub use file_source::FileSource;
-pub use load::{LoadOptions, LoadedProject, has_chosen_files, load, load_with, project_name};
+pub use load::{LoadOptions, LoadedProject, default_variables, has_chosen_files, load, load_with, project_name};
 pub use paths::{ProjectDirectory, with_absolute_paths};
 pub use settings::DEFAULT_FILES;
 pub use tree::{Diagnostic, Entry, Location, Node, Value};

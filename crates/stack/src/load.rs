@@ -33,6 +33,8 @@ pub struct LoadOptions<'a> {
     pub dialect: crate::Dialect,
     /// The profiles to enable. If empty, `COMPOSE_PROFILES` applies.
     pub profiles: &'a [String],
+    /// The services that the command names. Their profiles are enabled too.
+    pub services: &'a [String],
     /// The name under which the files are deployed, if known.
     pub stack_name: Option<&'a str>,
 }
@@ -75,7 +77,7 @@ pub fn load(
     profiles: &[String],
     file_source: &dyn FileSource,
 ) -> Result<LoadedProject, Vec<Diagnostic>> {
-    load_with(sources, LoadOptions { profiles, stack_name: None, dialect: crate::Dialect::Swarm }, file_source)
+    load_with(sources, LoadOptions { profiles, dialect: crate::Dialect::Swarm, ..LoadOptions::default() }, file_source)
 }
 
 /// Like [`load`], with all options. If `sources` is empty, loads the files in `COMPOSE_FILE` or the default file.
@@ -103,7 +105,7 @@ pub fn load_with(
     if loader.errors.is_empty() {
         settings::note_ignored(&tree, &mut loader);
         let of_all_builds = &build_secrets(&tree) - &container_secrets(&tree);
-        apply_profiles(&mut tree, &settings::profiles(options.profiles, &loader));
+        apply_profiles(&mut tree, settings::profiles(options.profiles, &loader), options.services);
         if let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) {
             for service in services {
                 let key = format!("services.{}", shortened(&service.key));
@@ -200,14 +202,26 @@ pub fn project_name(
     Ok(Some(settings::normalized_name(&name)))
 }
 
-/// Removes the services whose profiles are not enabled.
-fn apply_profiles(tree: &mut Node, profiles: &BTreeSet<String>) {
+/// Returns the variables from `.env`, without reading the Compose files.
+pub fn default_variables(sources: &[Source], file_source: &dyn FileSource) -> BTreeMap<String, String> {
+    open(sources, None, file_source).0.variables.defaults
+}
+
+fn profiles_of(service: &Node) -> Vec<String> {
+    match service.get("profiles").map(|node| &node.value) {
+        Some(Value::List(items)) => items.iter().filter_map(|item| item.value.text()).collect(),
+        other => other.and_then(Value::text).into_iter().collect(),
+    }
+}
+
+/// Removes the services whose profiles are neither enabled nor those of a `named` service.
+fn apply_profiles(tree: &mut Node, mut profiles: BTreeSet<String>, named: &[String]) {
     let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) else { return };
+    let is_named = |key: &str| named.iter().any(|name| name == key);
+    profiles.extend(services.iter().filter(|service| is_named(&service.key)).flat_map(|own| profiles_of(&own.node)));
     services.retain_mut(|service| {
-        let own = match service.node.take("profiles").map(|node| node.value) {
-            Some(Value::List(items)) => items.iter().filter_map(|item| item.value.text()).collect(),
-            other => other.and_then(|single| single.text()).into_iter().collect::<Vec<_>>(),
-        };
+        let own = profiles_of(&service.node);
+        service.node.take("profiles");
         own.is_empty() || profiles.contains("*") || own.iter().any(|profile| profiles.contains(profile))
     });
 }

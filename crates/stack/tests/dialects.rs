@@ -111,6 +111,6 @@ fn ports_are_exposed_only_if_a_proxy_has_to_guess() {
         let expected = is_exposed.then_some("53/udp,80/tcp,90/tcp,91/tcp");
         assert_eq!(labels.get("swarmlite.expose").map(String::as_str), expected, "{keys}");
     }
-    let error = compose(&web("container_name: p, environment: [NGINX_PROXY_CONTAINER=p]")).unwrap_err();
-    assert!(error.contains("com.github.nginx-proxy.nginx"), "{error}");
+    let named = container("container_name: p, environment: [NGINX_PROXY_CONTAINER=p]");
+    assert_eq!(named.labels["swarmlite.container-name"], "p");
 }

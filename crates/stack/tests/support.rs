@@ -36,8 +36,9 @@ impl Project {
         let lines =
             |errors: Vec<Diagnostic>| errors.iter().map(|diagnostic| format!("{diagnostic}\n")).collect::<String>();
         let profiles: Vec<String> = profiles.iter().map(|name| (*name).to_owned()).collect();
-        let loaded = load_with(&[], LoadOptions { profiles: &profiles, stack_name: Some("shop"), dialect }, self)
-            .map_err(lines)?;
+        let loaded =
+            load_with(&[], LoadOptions { profiles: &profiles, services: &[], stack_name: Some("shop"), dialect }, self)
+                .map_err(lines)?;
         let directory = ProjectDirectory { path: "/project".into(), home: "/root".into() };
         let (stack, notes) =
             convert_with("shop", &loaded, &directory, self, BuildMode::Never, dialect).map_err(lines)?;

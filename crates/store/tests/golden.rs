@@ -32,7 +32,7 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 16] {
+fn samples() -> [Sample; 17] {
     [
         Sample { number: "1", transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: "2", transaction: sample::stated::transaction(), objects: sample::stated::objects() },
@@ -89,6 +89,11 @@ fn samples() -> [Sample; 16] {
             number: "8-points",
             transaction: sample::rollouts::transaction(sample::points::objects()),
             objects: sample::points::objects(),
+        },
+        Sample {
+            number: "8-restarts",
+            transaction: sample::rollouts::transaction(sample::restarts::objects()),
+            objects: sample::restarts::objects(),
         },
     ]
 }

@@ -31,6 +31,7 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
                     37 three managers: the leader's host loses power → its tasks serve elsewhere
                     38 commands to protect and to rebuild    39 requests during a backup of PostgreSQL
                     40 recover compared with restic restore  41 backups of a stack compared with restic
+                    42 everyday commands and a crash compared with Docker Compose
 --quick            run fewer rounds, in one pass
 --passes N         let the products take turns N times, each time on a new cluster (default: 3)
 --no-swarm         skip Docker Swarm
@@ -41,7 +42,7 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
 --binary PATH      measure this binary instead of building one
 --baseline PATH    in row 29, let root use this earlier build; without it, both users are audited
 
-Docker Swarm, Nomad, and rows 3 to 7, 9, 12, 13, 15, 16, 18 to 27, 29 to 35 and 37 to 41, require root: they start
+Docker Swarm, Nomad, and rows 3 to 7, 9, 12, 13, 15, 16, 18 to 27, 29 to 35 and 37 to 42, require root: they start
 temporary engines in network namespaces. All products then use the Docker Engine of Debian unstable, which is downloaded
 into the target directory. Without root, rows 3 to 7, 9, 12 and 13 use DOCKER_HOST or /var/run/docker.sock.
 ";
@@ -221,7 +222,7 @@ impl Options {
                     options.schedule &= rows.contains(&"8");
                     options.fleet &= rows.contains(&"14");
                     options.migration &= rows.contains(&"24");
-                    options.compose &= rows.contains(&"34") || rows.contains(&"35");
+                    options.compose &= rows.iter().any(|row| ["34", "35", "42"].contains(row));
                     options.unsealed &= rows.contains(&"11");
                     options.volumes = rows.iter().any(|row| ["18", "19", "20", "21", "30", "31", "33"].contains(row));
                     options.engines = rows.iter().any(|row| !["8", "11", "14", "29"].contains(row));

@@ -82,6 +82,8 @@ impl User {
                 self.change_network(&world).await;
             } else if self.rand.chance(30) {
                 self.stop_or_start(&world).await;
+            } else if self.rand.chance(40) {
+                self.restart(&world).await;
             } else if let Some(name) = self.rand.pick(&names) {
                 self.random_operation(&world, name).await;
             }
@@ -254,7 +256,7 @@ impl User {
                 let stopped: Vec<&Service> =
                     snapshot.services().map(AsRef::as_ref).filter(|s| s.is_stopped()).collect();
                 let tx = if stopped.is_empty() {
-                    stop::stop(&[snapshot.service_named(&name.parse().ok()?)?], None, process.wall()).ok()?
+                    stop::stop(&[snapshot.service_named(&name.parse().ok()?)?], None, None, process.wall()).ok()?
                 } else {
                     stop::start(&stopped, StartOrder::AfterDependencies, process.wall())
                 };
@@ -262,6 +264,21 @@ impl User {
             })
             .await;
         world.event(&self.name, format_args!("stops {name}, or starts this many -> {:?}", result.flatten().flatten()));
+    }
+
+    /// Restarts the replicas of a service.
+    async fn restart(&self, world: &Arc<World>) {
+        let name = *self.rand.pick(&SERVICE_NAMES).expect("the list is not empty");
+        let result = self
+            .on_random_manager(world, |process| async move {
+                let snapshot = process.client.current().await.ok()?;
+                let service = snapshot.service_named(&name.parse().ok()?).filter(|found| !found.spec.mode.is_job())?;
+                let mut tx = store::Transaction::new(process.wall());
+                tx.update(stop::restarted(&snapshot, service, None, process.wall()));
+                process.client.propose(tx).await.ok().map(drop)
+            })
+            .await;
+        world.event(&self.name, format_args!("restarts {name} -> {:?}", result.flatten().flatten()));
     }
 
     /// Creates or removes a network, as the API does.

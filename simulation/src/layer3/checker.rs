@@ -498,6 +498,8 @@ impl Checker {
     }
 }
 
+/// Returns the task that uses a container. The label names the one that created it, which may have passed it on.
 pub(super) fn task_of(container: &ContainerState) -> Option<TaskId> {
-    container.labels.get(TASK_ID_LABEL)?.parse().ok()
+    container.labels.get(TASK_ID_LABEL)?;
+    container.name.rsplit_once('.')?.1.parse().ok()
 }

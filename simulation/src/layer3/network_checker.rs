@@ -30,7 +30,11 @@ fn host_address(task: &Task, is_overlay: impl Fn(&NetworkId) -> bool) -> Option<
     };
     let overlays = || task.attachments.iter().filter(|at| is_overlay(&at.network));
     let others = overlays().filter(|at| at.network != *first).filter_map(ipv4).collect();
-    Some(HostAddress { address: overlays().find(|at| at.network == *first).and_then(ipv4)?, others })
+    Some(HostAddress {
+        address: overlays().find(|at| at.network == *first).and_then(ipv4)?,
+        others,
+        forwards_udp: true,
+    })
 }
 
 /// The history of network membership, used to check the hosts.

@@ -298,7 +298,8 @@ impl VolumeChecker {
         for (i, container) in self.running_containers() {
             let host = self.hosts[i].clone();
             let is_current = *self.current.get_or_insert(i) == i;
-            let is_abandoned = !is_current && self.abandoned.contains(&container.labels[TASK_LABEL]);
+            let is_abandoned = !is_current
+                && super::checker::task_of(&container).is_some_and(|task| self.abandoned.contains(task.as_str()));
             self.coverage.count(WorkloadEvent::WriteOnLostNode, is_abandoned);
             let description = format!("{} on {}", container.name, host.name);
             if !is_abandoned {

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
 use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::http::percent_encode;
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, image, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -139,19 +140,25 @@ async fn deployments(pair: &Pair<'_>) -> Outcome<()> {
 async fn service_actions(pair: &Pair<'_>) -> Outcome<()> {
     let web = format!("{BY_PAGE}_web");
     pair.open_service().await?;
-    for _ in 0..2 {
-        pair.click(&["Restart", &format!("Restart {web}")]).await?;
-        pair.cli(BY_CLI, "3", "restart web", 0).await?;
-        wait::until("the restart has ended", TIMEOUT, || async {
-            let [by_cli, by_page] = [BY_CLI, BY_PAGE].map(|stack| format!("/swarmlite/stacks/{stack}/deployment"));
-            let (by_cli, by_page) = (pair.node.api().get(&by_cli).await?, pair.node.api().get(&by_page).await?);
-            let has_ended = by_page["Version"] == by_cli["Version"] && by_page["State"] == "succeeded";
-            if has_ended { Ok(()) } else { Err(by_page.to_string()) }
-        })
-        .await?;
-    }
-    let restarted = pair.compare("restart").await?;
-    assert_eq!(restarted["versions"].as_array().map(Vec::len), Some(4), "restarts take one place: {restarted}");
+    let running = async || {
+        let tasks = pair
+            .node
+            .api()
+            .get(&format!("/tasks?filters={}", percent_encode(&json!({"service": [web]}).to_string())))
+            .await?;
+        let task = tasks.as_array().into_iter().flatten().find(|task| task["Status"]["State"] == "running");
+        task.map(|task| (task["ID"].clone(), task["Status"]["ContainerStatus"]["ContainerID"].clone()))
+            .ok_or(tasks.to_string())
+    };
+    let (before, versions) = (running().await?, pair.state(BY_CLI).await?["versions"].take());
+    pair.click(&["Restart", &format!("Restart {web}")]).await?;
+    pair.cli(BY_CLI, "3", "restart web", 0).await?;
+    wait::until("a new task runs the same container", TIMEOUT, || async {
+        let (task, container) = running().await?;
+        if task != before.0 && container == before.1 { Ok(()) } else { Err(format!("{task} runs {container}")) }
+    })
+    .await?;
+    assert_eq!(pair.compare("restart").await?["versions"], versions);
 
     let title = format!("Roll back {BY_PAGE} to its previous good version");
     pair.click(&["Roll back", "Preview changes", &title]).await?;

@@ -10,6 +10,7 @@ use model::{
     TemplateValue, Templating, limits,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The secret and config payloads that a task needs. A payload is the data of one version of a secret or config.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -151,8 +152,10 @@ fn content(directive: &TaskDirective, file: &DependencyFile<'_>, node: &Template
 // === impl Runner ===
 
 impl Runner {
-    fn file_set_id(&self, directive: &TaskDirective) -> Result<FileSetId, EngineError> {
-        FileSetId::new(self.context.config.node_id.as_str(), directive.task.id.as_str())
+    /// A resumed container mounts the files of the task that created it.
+    pub(super) fn file_set_id(&self, directive: &TaskDirective) -> Result<FileSetId, EngineError> {
+        let owner = self.status.resumption().map_or(&directive.task.id, |resumption| &resumption.creator);
+        FileSetId::new(self.context.config.node_id.as_str(), owner.as_str())
     }
 
     /// Writes the task's files and returns their mounts, or `None` while a payload is still pending.
@@ -169,7 +172,10 @@ impl Runner {
             (self.context.engine.files(), self.file_set_id(directive)?, version_note(&directive.task));
         let in_place = files.note(&set_id).await?.as_ref() == Some(&note);
         let node = self.node_info(directive).await?;
-        let Some(contents) = host_files(directive, in_place, &node)? else { return Ok(None) };
+        let Some(mut contents) = host_files(directive, in_place, &node)? else { return Ok(None) };
+        for data in contents.iter_mut().filter(|file| file.is_directory && !in_place).flat_map(|file| &mut file.data) {
+            *data = crate::images::archive(&self.context, data).await?;
+        }
         self.files.removed = false;
         let mounts = files.put(&set_id, &contents).await?;
         files.set_note(&set_id, &note).await?;
@@ -192,6 +198,7 @@ impl Runner {
                 return Ok(false);
             };
             let volume = mount.source.parse().map_err(|_| EngineError::Rejected(failed("its name is not fixed")))?;
+            let archive = &crate::images::archive(&self.context, archive).await?;
             // The successor of a stopped task may already have delivered newer files.
             if !self.directives.borrow().goal.is_live() {
                 return Ok(false);
@@ -259,7 +266,11 @@ impl Runner {
         if self.files.removed || directive.task.spec.dependencies().next().is_none() {
             return Ok(());
         }
-        self.context.engine.files().remove(&self.file_set_id(directive)?).await?;
+        let context = Arc::clone(&self.context);
+        let _no_handover = context.handover.write().await;
+        if !self.has_passed_on(&directive.task) {
+            context.engine.files().remove(&self.file_set_id(directive)?).await?;
+        }
         self.files = FileState { written_note: None, removed: true };
         Ok(())
     }

@@ -24,7 +24,8 @@ impl Runner {
             && self.has_exited()
             && let Some(container) = &mut status.container
         {
-            let read = read_last_lines(Arc::clone(&self.context.engine), container.id.clone());
+            let since = container.resumption.as_ref().map_or(0, |resumption| resumption.at.0);
+            let read = read_last_lines(Arc::clone(&self.context.engine), container.id.clone(), since);
             let read = self.context.saved_logs.read_aside(Instant::now() + LAST_LINES_TIMEOUT, read).await;
             container.last_lines = read.and_then(Result::ok).unwrap_or_default();
             // A check's output can be as confidential as a log, so it is not part of the error.
@@ -53,8 +54,13 @@ impl Runner {
     }
 }
 
-async fn read_last_lines(engine: Arc<dyn Engine>, container: String) -> Result<LastLines, EngineError> {
-    let options = LogOptions { stdout: true, stderr: true, tail: Some(LAST_RECORDS), ..LogOptions::default() };
+async fn read_last_lines(
+    engine: Arc<dyn Engine>,
+    container: String,
+    since_unix_ns: u64,
+) -> Result<LastLines, EngineError> {
+    let options =
+        LogOptions { stdout: true, stderr: true, since_unix_ns, tail: Some(LAST_RECORDS), ..LogOptions::default() };
     let mut output = engine.logs(&container, options).await?;
     let mut bytes = Vec::new();
     while let Some(chunk) = output.next().await {

@@ -1,20 +1,17 @@
-//! Gives the container of a Compose service the files that its predecessor has changed outside mounts.
+//! Finds the slot's last container, and gives a new container of a Compose service its companions.
 //!
-//! Compose restarts the same container, so all its files survive a crash or a power cut. Here, the next task of the slot
-//! on the same node gets a copy before it starts. After an update or a takeover, it gets only the companions of mounted
-//! single files, such as SQLite's `app.db-wal`.
-//!
+//! A companion lies beside a mounted single file, as SQLite's `app.db-wal` does, and must survive an update or a takeover.
 //! If such a file has a volume, the companions are also saved there whenever a task ends. They then reach another node,
 //! a backup, and a stack that is deployed again.
 //!
 //! A container starts only once its copy is durable. The last one that has started therefore always has the slot's
-//! files, and the managers keep its task until another one has started.
+//! companions, and the managers keep its task until another one has started.
 
 use super::{Runner, TaskDirective, container_of, existing_data};
 use crate::{past_projects, step};
 use compact::Sort;
-use engine::{ContainerPhase, CopyScope, EngineError};
-use model::{ForeignContainer, Mount, MountKind, Task, TaskCause, TaskSpec, TaskStatus};
+use engine::{ContainerPhase, ContainerState, EngineError};
+use model::{ForeignContainer, Mount, MountKind, Task, TaskCause, TaskStatus};
 use seams::Backoff;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -23,48 +20,45 @@ use std::time::Duration;
 /// The delay after a failed copy.
 const RETRY: Backoff = Backoff { initial: Duration::from_secs(1), max: Duration::from_secs(60) };
 
-/// A stopped container whose files a task gets.
+/// A stopped container whose companions a task gets.
 struct Predecessor {
     id: String,
     name: String,
-    scope: CopyScope,
-}
-
-/// Returns true for a task that continues the files of its slot. Each run of a job or a command starts fresh.
-fn continues_files(task: &Task) -> bool {
-    task.data().is_compose && task.job_iteration.is_none() && task.one_off().is_none()
 }
 
 fn has_file_volume(task: &Task) -> bool {
-    continues_files(task) && task.spec.mounts().iter().any(|m| !m.read_only && m.volume_subpath == model::FILE_SUBPATH)
-}
-
-/// Returns what a task gets from an earlier one. Compose too would keep its container for the differences that are
-/// ignored here.
-fn scope(old: &TaskSpec, new: &TaskSpec) -> CopyScope {
-    let mut adjusted = TaskSpec { placement: new.placement.clone(), ..old.clone() };
-    adjusted.set_registry_auth(new.registry_auth().cloned());
-    if new.matches_ignoring_data_versions(&adjusted) { CopyScope::All } else { CopyScope::Companions }
+    task.continues_container()
+        && task.spec.mounts().iter().any(|m| !m.read_only && m.volume_subpath == model::FILE_SUBPATH)
 }
 
 /// Sorts the tasks of a slot by their end, the last one first. The replacement in a failed start-first update is newer
 /// than the task that outlived it. A task may seem to end before its start, if a power cut has set the clock back.
-fn last_first(tasks: &mut [Task]) {
+fn last_first(tasks: &mut Vec<Task>) {
     let end = |status: &TaskStatus| (!status.state.is_terminal(), status.running_at.max(Some(status.at)));
     tasks.sort_compact_by_key(|task| Reverse(end(&task.status)));
+    // Whatever the clock did, a task that has passed its container on is not the last.
+    let turn = |task: &Task| Some((container_of(&task.status)?.to_owned(), task.status.container_turn()));
+    let turns = Vec::from_iter(tasks.iter().filter_map(turn));
+    tasks.retain(|task| {
+        turn(task).is_none_or(|(id, own)| turns.iter().all(|(other, turn)| *other != id || *turn <= own))
+    });
 }
 
 // === impl Runner ===
 
 impl Runner {
-    /// Copies the predecessor's files into the container `id`, and returns whether that may start. After a failure, the
+    /// Copies the predecessor's companions into the container `id`, and returns whether that may start. After a failure, the
     /// task reports it and waits: a failed task could continue on another node, without the files.
     ///
     /// # Errors
     /// Returns [`EngineError::NotFound`] if the container has to be created again.
-    pub(super) async fn inherit_files(&mut self, directive: &TaskDirective, id: &str) -> Result<bool, EngineError> {
+    pub(super) async fn inherit_companions(
+        &mut self,
+        directive: &TaskDirective,
+        id: &str,
+    ) -> Result<bool, EngineError> {
         let (task, context) = (&*directive.task, Arc::clone(&self.context));
-        if !continues_files(task) {
+        if !task.continues_container() {
             return Ok(true);
         }
         // The predecessor's companions may be newer, and then replace these.
@@ -78,7 +72,7 @@ impl Runner {
             self.set_status(directive, self.status.without_err()).await;
             return Err(EngineError::NotFound("the container from which it has some files was removed".into()));
         };
-        let copy = context.engine.copy_changed_files(&old.id, id, old.scope);
+        let copy = context.engine.copy_companions(&old.id, id);
         let error = match self.await_slow_call(directive, "copying the previous container's files", None, copy).await {
             Ok(copied) => {
                 if std::mem::take(&mut self.attempts.failed_copies) > 0 {
@@ -90,7 +84,7 @@ impl Runner {
         };
         self.attempts.failed_copies += 1;
         let err = step::truncate_status_text(format!(
-            "cannot copy the files that container {name} has written outside its mounts: {error} (retrying); to start \
+            "cannot copy the files that container {name} has written beside a mounted file: {error} (retrying); to start \
              without them, run `docker rm {name}` on the node",
             name = old.name
         ));
@@ -120,27 +114,36 @@ impl Runner {
         }
     }
 
-    /// Finds the slot's last container that has started on this node. If it still runs or is gone, there is no
-    /// predecessor, because the files of any earlier one are outdated.
-    async fn predecessor(&self, task: &Task) -> Result<Option<Predecessor>, EngineError> {
+    /// Returns the slot's other tasks on this node, the one that ended last first.
+    pub(super) fn earlier_tasks(&self, task: &Task) -> Vec<Task> {
         let mut earlier = self.worker.other_tasks_of_slot(task);
         last_first(&mut earlier);
-        for old in &earlier {
+        earlier
+    }
+
+    /// Finds the slot's last container that has started on this node, and its task. If that container is gone, there is
+    /// none, because the files of any earlier one are outdated.
+    pub(super) async fn last_container(&self, task: &Task) -> Result<Option<(Task, ContainerState)>, EngineError> {
+        for old in self.earlier_tasks(task) {
             let Some(id) = container_of(&old.status) else { continue };
             match self.context.engine.inspect(id).await? {
-                Some(found) if found.phase == ContainerPhase::Exited => {
-                    return Ok(Some(Predecessor {
-                        id: found.id,
-                        name: found.name,
-                        scope: scope(&old.spec, &task.spec),
-                    }));
-                }
-                Some(found) if found.phase == ContainerPhase::Running => return Ok(None),
+                Some(found) if found.phase != ContainerPhase::Created => return Ok(Some((old, found))),
                 None if old.has_started() => return Ok(None),
                 _ => {}
             }
         }
-        self.compose_container(task).await
+        Ok(None)
+    }
+
+    async fn predecessor(&self, task: &Task) -> Result<Option<Predecessor>, EngineError> {
+        if let Some((_, ContainerState { id, name, phase, .. })) = self.last_container(task).await? {
+            return Ok((phase == ContainerPhase::Exited).then_some(Predecessor { id, name }));
+        }
+        if self.earlier_tasks(task).iter().any(Task::has_started) {
+            Ok(None)
+        } else {
+            self.compose_container(task).await
+        }
     }
 
     /// Finds the stopped container of Docker Compose that the task replaces, if the task may mount a single file.
@@ -161,6 +164,6 @@ impl Runner {
             return Ok(None);
         };
         let present = listed.into_iter().find(|found| found.container.compose_name() == name);
-        Ok(present.map(|found| Predecessor { id: found.id, name, scope: CopyScope::Companions }))
+        Ok(present.map(|found| Predecessor { id: found.id, name }))
     }
 }

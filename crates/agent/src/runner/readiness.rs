@@ -206,7 +206,7 @@ impl Runner {
                 let has_requests = !sockets.clients.is_empty()
                     && !self.with_desired(|desired| node_sources(desired, ingress)).is_disjoint(&sockets.clients);
                 if has_requests || drain.proxied_until.is_none() {
-                    let limit = task.spec.stop_grace_period().saturating_sub(drain.since.elapsed());
+                    let limit = task.stop_grace_period().saturating_sub(drain.since.elapsed());
                     drain.proxied_until = Some(Instant::now() + PROXY_QUIET_PERIOD.min(limit));
                 }
             }

@@ -17,7 +17,9 @@ pub(crate) struct StartAttempts {
     pub(super) is_unstarted: bool,
     /// True from the start of an image pull until a pull has succeeded.
     pub(super) is_pulling: bool,
-    /// The consecutive failures to copy the files of the previous container.
+    /// Whether the log has reported that the container cannot get its chosen name.
+    pub(super) lacks_name: bool,
+    /// The consecutive failures to copy the companions of the previous container.
     pub(super) failed_copies: u32,
     recreations: u32,
 }
@@ -49,11 +51,13 @@ impl Runner {
         let Some(id) = self.container.clone() else { return Ok(()) };
         match self.start_container(directive, &id).await {
             // A prune can remove the networks of a container that has not started yet. Remove the container, so that it
-            // is created again with its networks.
+            // is created again with its networks. A resumed one has files to lose, and gets its networks at each attempt.
             Err(EngineError::NotFound(reason)) if self.attempts.may_recreate(&directive.task, &reason) => {
                 (self.attempts.is_unstarted, self.observed) = (true, ObservedContainer::Unknown);
-                self.context.engine.remove(&id).await?;
-                self.observed = ObservedContainer::Absent;
+                if self.status.resumption().is_none() {
+                    self.context.engine.remove(&id).await?;
+                    self.observed = ObservedContainer::Absent;
+                }
                 Ok(())
             }
             started => started,
@@ -68,12 +72,22 @@ impl Runner {
             self.wait().await;
             return Ok(());
         }
-        if !self.volumes_are_free(directive).await? || !self.connect(directive, id).await? {
+        if !self.volumes_are_free(directive).await? {
             return Ok(());
         }
-        if !self.deliver_files(directive).await? || !self.inherit_files(directive, id).await? {
+        let is_complete = match self.status.resumption() {
+            Some(_) => self.adapt_resumed(directive, id).await? && self.deliver_files(directive).await?,
+            None => {
+                self.connect(directive, id).await?
+                    && self.deliver_files(directive).await?
+                    && self.inherit_companions(directive, id).await?
+            }
+        };
+        if !is_complete {
             return Ok(());
         }
+        self.claim_name(directive).await;
+
         crate::marks::raise_paths(&self.context, &directive.task).await;
         let (permit, context) = (self.acquire_permit().await, Arc::clone(&self.context));
         // The task may have been stopped meanwhile, and its successor may already be using the volumes.

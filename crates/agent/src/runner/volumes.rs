@@ -176,9 +176,11 @@ impl Runner {
         let mut found = None;
         for writer in writers.iter().filter(|w| w.phase != ContainerPhase::Exited) {
             let id = names::task_of(&writer.name, &writer.labels, &self.context.config.node_id);
-            let Some(id) = id.filter(|id| *id != task.id) else { continue };
+            let Some(id) = id.filter(|id| *id != task.id && self.container.as_ref() != Some(&writer.id)) else {
+                continue;
+            };
             let is_running = writer.phase == ContainerPhase::Running;
-            match self.worker.task(&id) {
+            match self.worker.owner(&writer.id, &id) {
                 Some(owner) if owner.is_active() && is_running && owner.service_id == task.service_id => return None,
                 Some(owner) if is_running && is_exclusive(task, &owner) => found = Some(writer),
                 Some(owner) if owner.is_active() => {}

@@ -45,6 +45,7 @@ fn step_input<'a>(
     observed: &'a ObservedContainer,
 ) -> StepInput<'a> {
     StepInput {
+        may_resume: false,
         task,
         goal,
         status,

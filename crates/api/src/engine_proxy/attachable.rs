@@ -13,11 +13,13 @@ use docker_api::{Failure, ServiceSpec};
 use engine::NetworkState;
 use http::{HeaderMap, header};
 use model::{Network, NetworkId};
+use model::{ServiceId, Task};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use store::Snapshot;
 use tokio::time::{Instant, timeout};
 
 /// The label of a backing network, whose value is the swarm network's ID. Backing networks are hidden from users.
@@ -94,7 +96,10 @@ impl Api {
     /// backing network as soon as the managers send it the swarm network.
     async fn wait_until_attachable(&self, network: &Network) -> Result<String, Failure> {
         let name = &network.spec.name;
-        if !network.spec.attachable {
+        // The managers decide about a stack's network when the container requests its address.
+        let is_here =
+            network.spec.may_have_standalone_containers() && self.backing_network_id(&network.id).await?.is_some();
+        if !network.spec.attachable && !is_here {
             return Err(Failure::new(
                 403,
                 format_args!(
@@ -237,8 +242,9 @@ impl Api {
             return inspect_json;
         };
         let state = store.local();
-        let id = container["Config"]["Labels"][TASK_LABEL].as_str().and_then(|id| id.parse().ok());
-        let endpoints = id.and_then(|id| state.task(&id)).into_iter().flat_map(|task| &task.attachments);
+        let endpoints = task_with(&state, &container["Id"], &container["Config"]["Labels"])
+            .into_iter()
+            .flat_map(|task| &task.attachments);
         let networks: Vec<_> = endpoints.filter_map(|endpoint| state.network(&endpoint.network)).collect();
         for (name, endpoint) in endpoints_of(&mut container) {
             let network = networks.iter().find(|network| is_backing_network_name(network, name));
@@ -248,6 +254,15 @@ impl Api {
         }
         container.to_string().into()
     }
+}
+
+/// Returns a task that has used the container with this ID and these labels. The task that the labels name has only
+/// created the container, and may be deleted while a later one runs it.
+pub(super) fn task_with<'a>(state: &'a Snapshot, id: &Value, labels: &Value) -> Option<&'a Arc<Task>> {
+    let has_it = |task: &&Arc<Task>| task.status.container.as_ref().is_some_and(|own| *id == own.id);
+    let service: Option<ServiceId> = labels["com.docker.swarm.service.id"].as_str().and_then(|id| id.parse().ok());
+    let creator = labels[TASK_LABEL].as_str().and_then(|id| state.task(&id.parse().ok()?));
+    creator.or_else(|| state.tasks_of_service(&state.service(&service?)?.id).find(has_it))
 }
 
 /// Returns whether `name` can be the name of a backing network of `network`. A backing network normally has the swarm

@@ -20,7 +20,7 @@ pub(crate) async fn list(api: &Api, request: Request) -> Result<Reply, Failure> 
     let mut reply = list_from_engine(api, request).await?;
     if api.grant().is_some() {
         let view = api.local_view(Purpose::Listing).await?;
-        let task = |container: &Value| view.task(&container["Labels"][TASK_LABEL].as_str()?.parse().ok()?);
+        let task = |container: &Value| attachable::task_with(&view, &container["Id"], &container["Labels"]);
         reply = rewrite_list(reply, |containers| containers.retain(|container| task(container).is_some())).await?;
         reply = super::secret_variables::mask(api, reply).await?;
     }

@@ -279,6 +279,13 @@ fn find(snapshot: &Snapshot, target: &str) -> Result<Option<(NodeId, String)>, F
     if let Some(found) = named.filter(|t| t.name() == target).and_then(container) {
         return Ok(Some(found));
     }
+    // A `container_name` such as `db` goes before a prefix. Two stacks may use the same one on different nodes.
+    let named = snapshot.tasks().filter(|task| task.is_active() && task.chosen_container_name() == Some(target));
+    let named = Vec::from_iter(named.filter(|task| task.status.state == model::TaskState::Running));
+    // A full ID has 64 digits, and no name may stand in for it.
+    if let Some(first) = named.first().filter(|_| target.len() != 64) {
+        return Ok(container(first).filter(|_| named.iter().all(|task| task.service_id == first.service_id)));
+    }
     if target.is_empty() || !target.bytes().all(|b| b.is_ascii_hexdigit()) {
         return Ok(None);
     }
@@ -298,9 +305,11 @@ fn find(snapshot: &Snapshot, target: &str) -> Result<Option<(NodeId, String)>, F
     }
 }
 
-/// Returns the task whose container on `node` has this full ID.
+/// Returns the last task whose container on `node` has this full ID.
 fn task_of<'a>(snapshot: &'a Snapshot, node: &'a NodeId, container: &str) -> Option<&'a Arc<Task>> {
-    snapshot.tasks_on_node(node).find(|task| task.status.container.as_ref().is_some_and(|c| c.id == container))
+    let users =
+        snapshot.tasks_on_node(node).filter(|task| task.status.container.as_ref().is_some_and(|c| c.id == container));
+    users.max_by_key(|task| (!task.status.state.is_terminal(), task.meta.created_at))
 }
 
 fn may_be_privileged(api: &Api) -> bool {

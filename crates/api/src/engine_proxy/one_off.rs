@@ -8,17 +8,21 @@ use crate::engine_proxy::proxy::is_upgrade;
 use crate::swarm::exec::{ExecCall, ExecResponse};
 use crate::transport::reply::{Reply, empty, json_with};
 use crate::transport::request::Request;
-use convert::lookup;
+use control::change::service::AuthFrom;
+use convert::rejection::ChangeError;
+use convert::{lookup, registry_auth};
 use docker_api::{Failure, RunRequest, ServiceCreateResponse};
+use features::data_gate::Consent;
+use features::existing_data::Deployment;
 use features::one_off::{self, Command, CommandError};
 use http::StatusCode;
 use hyper::upgrade::OnUpgrade;
-use model::{NodeId, Service, ServiceId};
+use model::{DeploymentPolicy, NodeId, STACK_LABEL, Service, ServiceId};
 use seams::RandExt as _;
 use store::Snapshot;
 
-/// `POST /swarmlite/services/{id}/run`
-pub(crate) async fn create(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
+/// `POST /swarmlite/services/{id}/run`, and `POST /swarmlite/runs`, whose body defines the service.
+pub(crate) async fn create(api: &Api, mut request: Request, target: Option<&str>) -> Result<Reply, Failure> {
     let sent: RunRequest = request.json().await?;
     let command = Command {
         entrypoint: sent.entrypoint,
@@ -29,25 +33,69 @@ pub(crate) async fn create(api: &Api, mut request: Request, target: &str) -> Res
         tty: sent.tty,
         has_input: sent.open_stdin,
         shares_volumes: sent.shared_volumes,
+        is_detached: sent.detach,
     };
     check_strings(
         command.entrypoint.iter().chain(&command.args).chain(&command.env).chain([&command.user, &command.dir]),
     )?;
     let id: ServiceId = api.deps().env.rand.id25().parse().expect("id25 returns a valid ID");
-    let mut warnings = None;
-    api.change(|state, now| match one_off::create(state, lookup::service(state, target)?, &id, &command, now) {
-        Ok((transaction, notes)) => {
-            warnings = Some(notes);
-            Ok(transaction)
+    let mut notes = Vec::new();
+    let mut create = |state: &Snapshot, source: &Service, now| {
+        let transaction;
+        (transaction, notes) = one_off::create(state, source, &id, &command, now).map_err(refusal)?;
+        Ok(transaction)
+    };
+    match (target, sent.service) {
+        (Some(target), None) => api.change(|state, now| create(state, lookup::service(state, target)?, now)).await?,
+        (None, Some(spec)) => {
+            let (stack, login) =
+                (spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(), registry_auth::parse(&sent.login.0)?);
+            let deployment = Deployment {
+                stack: &stack,
+                policy: DeploymentPolicy::DEPLOY,
+                checks_held_routes: false,
+                directories: &sent.directories,
+                external_volumes: &[],
+                offers_restore: false,
+                consent: Consent::default(),
+            };
+            let build = |state: &Snapshot, now| {
+                let login = login.clone().or_else(|| deployed_login(api, state, &spec));
+                let converted = convert::service_spec(state, *spec.clone(), login)?;
+                create(state, &one_off::with_spec(state, &id, converted, now).map_err(refusal)?, now)
+            };
+            api.change_service_of(deployment, build).await?;
         }
-        Err(CommandError::Unsuitable(message)) => Err(Failure::bad_request(message).into()),
-        Err(CommandError::Rejected(rejection)) => Err(rejection.into()),
-    })
-    .await?;
+        _ => {
+            return Err(Failure::bad_request(
+                "name the service either in the path, or in the field Service of /swarmlite/runs",
+            ));
+        }
+    }
+    let warnings = Some(notes);
     if let Some(dry_run) = &api.0.dry_run {
         dry_run.warn(warnings.clone().unwrap_or_default());
     }
     Ok(json_with(StatusCode::CREATED, &ServiceCreateResponse { id: id.to_string(), warnings }))
+}
+
+fn refusal(error: CommandError) -> ChangeError {
+    match error {
+        CommandError::Unsuitable(message) => Failure::bad_request(message).into(),
+        CommandError::Rejected(rejection) => rejection.into(),
+    }
+}
+
+/// Returns the registry login of the deployed service, if an update to this spec would keep it.
+fn deployed_login(api: &Api, state: &Snapshot, spec: &docker_api::ServiceSpec) -> Option<model::RegistryAuth> {
+    let deployed = lookup::service_exact(state, &spec.name)?;
+    let is_own = api.grant().is_none() || deployed.spec.labels.get(STACK_LABEL) == spec.labels.get(STACK_LABEL);
+    deployed
+        .spec
+        .task
+        .registry_auth()
+        .cloned()
+        .filter(|_| is_own && registry_auth::keeps_repository(deployed, AuthFrom::Spec, spec))
 }
 
 /// `POST /swarmlite/runs/{id}/attach`: connects the client to the container, and then lets it start.

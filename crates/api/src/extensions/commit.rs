@@ -20,13 +20,17 @@ use model::{AccessRole, PackedAuditEntry};
 use std::cell::LazyCell;
 use store::{Change, Check, Kind, Object, ProposeError, Snapshot, Transaction};
 
-/// `POST /swarmlite/commit`
+/// `POST /swarmlite/commit`, and `POST /swarmlite/restart`, which fails on a manager that would ignore `Restart`.
 pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let mut changes: StackChanges = request.json().await?;
     if changes.copy.is_some() || !changes.images.is_empty() {
         return Err(Failure::bad_request("a commit cannot prepare a copy or push images: omit Copy and Images"));
     }
-    api.set_audit_action(if changes.deployment.is_some() { "stack deploy" } else { "stack change" });
+    api.set_audit_action(match (&changes.deployment, &changes.restart) {
+        (Some(_), _) => "stack deploy",
+        (None, Some(_)) => "stack restart",
+        (None, None) => "stack change",
+    });
     let has_removals =
         changes.removed_secrets.len() + changes.removed_configs.len() + changes.removed_networks.len() > 0;
     let (search, is_short) = (&mut LastSearch::default(), request.query.is_on("short"));
@@ -64,16 +68,18 @@ async fn commit_all(
     search: &mut LastSearch,
     is_short: bool,
 ) -> Result<CommitResponse, Failure> {
-    let (stack, mut conflicts) = (changes.deployment.as_ref().map(|deployment| deployment.stack.as_str()), 0);
+    let of_restart = changes.restart.iter().filter(|own| !own.stack.is_empty()).map(|own| (&own.stack, &own.revision));
+    let base = changes.deployment.iter().map(|own| (&own.stack, &own.revision)).chain(of_restart).next();
+    let (stack, mut conflicts) = (base.map(|(stack, _)| stack.as_str()), 0);
     let mut earlier_notes = Vec::new();
     loop {
         let (store, state) = api.read_for_write().await?;
-        if let Some(deployment) = &changes.deployment {
-            change_set::require_stack(api, &state, &deployment.stack)?;
-            if let Some(restore) = control::volume_location::holding_restore(&state, &deployment.stack) {
+        if let Some((stack, expected)) = base {
+            change_set::require_stack(api, &state, stack)?;
+            if let Some(restore) = control::volume_location::holding_restore(&state, stack) {
                 return Err(Failure::new(409, control::change::stop::restore_refusal(restore)));
             }
-            if revision(&state, &deployment.stack) != deployment.revision {
+            if revision(&state, stack) != *expected {
                 return Ok(CommitResponse { is_outdated: true, ..CommitResponse::default() });
             }
         }
@@ -154,6 +160,11 @@ fn audit_entries(api: &Api, applied: &AppliedChanges) -> Vec<PackedAuditEntry> {
                 Change::Remove(id) => (id.kind(), "remove"),
                 Change::Put(new) => match (before.get(&new.id()), new) {
                     (None, _) => (new.kind(), "create"),
+                    (Some(Object::Service(old)), Object::Service(new))
+                        if old.spec == new.spec && old.progress != new.progress =>
+                    {
+                        (Kind::Service, "restart")
+                    }
                     (Some(Object::Service(old)), Object::Service(new)) if old.spec_version == new.spec_version => {
                         (Kind::Service, "registry-auth")
                     }

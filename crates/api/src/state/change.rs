@@ -1,13 +1,14 @@
 //! The loop that applies a user's change: validate it against a snapshot with [`control::change`], propose the
 //! transaction, and validate again after a conflict.
 
-use super::data_search::LastSearch;
+use super::data_search::{DataSearch, LastSearch};
 use crate::Api;
 use crate::access::changes;
 use crate::transport::caller::{AccessLevel, Credential};
 use convert::rejection::{ChangeError, propose_failure};
 use docker_api::Failure;
 use features::access::{Purpose, grants};
+use features::existing_data::Deployment;
 use futures::future::BoxFuture;
 use model::{AccessRole, Timestamp};
 use seams::Backoff;
@@ -82,7 +83,7 @@ impl Api {
         local_state: Option<Snapshot>,
         build: &mut Build<'_, '_>,
     ) -> Result<(), Failure> {
-        self.change_loop(local_state, false, build).await.map(drop)
+        self.change_loop(local_state, DataSearch::None, build).await.map(drop)
     }
 
     /// Like [`Api::change_from`], for a new spec of a service. Returns the warnings of the search for its data.
@@ -91,13 +92,24 @@ impl Api {
         local_state: Option<Snapshot>,
         mut build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError> + Send,
     ) -> Result<Vec<String>, Failure> {
-        self.change_loop(local_state, true, &mut |state, now| Box::pin(ready(build(&state, now)))).await
+        self.change_loop(local_state, DataSearch::For(None), &mut |state, now| Box::pin(ready(build(&state, now))))
+            .await
+    }
+
+    /// Like [`Api::change_service`], for a service whose Compose file says where its data may be.
+    pub(crate) async fn change_service_of(
+        &self,
+        deployment: Deployment<'_>,
+        mut build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError> + Send,
+    ) -> Result<Vec<String>, Failure> {
+        self.change_loop(None, DataSearch::For(Some(deployment)), &mut |state, now| Box::pin(ready(build(&state, now))))
+            .await
     }
 
     async fn change_loop(
         &self,
         mut local_state: Option<Snapshot>,
-        searches: bool,
+        scope: DataSearch<'_>,
         build: &mut Build<'_, '_>,
     ) -> Result<Vec<String>, Failure> {
         let search = &mut LastSearch::default();
@@ -106,7 +118,7 @@ impl Api {
             let built = build(state.clone(), now).await;
             return match self.authorize(built, &state, AccessRole::Plan) {
                 Ok(mut tx) => {
-                    let warnings = if searches { self.adopt_data(&state, &mut tx, search).await? } else { Vec::new() };
+                    let warnings = self.adopt_data(&state, &mut tx, scope, search).await?;
                     dry_run.record(tx).map(|()| warnings)
                 }
                 Err(error) => Err(self.explain(error, state, build).await),
@@ -129,7 +141,7 @@ impl Api {
                 return Err(Failure::new(503, control::outdated_state::MESSAGE));
             }
             let audit = self.audit_entries(&state, &tx);
-            let warnings = if searches { self.adopt_data(&state, &mut tx, search).await? } else { Vec::new() };
+            let warnings = self.adopt_data(&state, &mut tx, scope, search).await?;
             drop(state);
             match self.propose(&*store, Transaction { audit, ..tx }).await {
                 Ok(()) => return Ok(warnings),

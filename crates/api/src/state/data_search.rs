@@ -20,6 +20,13 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which a node without a session is asked again.
 const NEW_NODE_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Whether a change needs a search, and the deployment that it belongs to.
+#[derive(Clone, Copy)]
+pub(super) enum DataSearch<'a> {
+    None,
+    For(Option<Deployment<'a>>),
+}
+
 /// A request's latest search. Further attempts to commit reuse the answers while the question and the nodes stay the
 /// same, because waiting for the nodes again would invite the next conflict.
 #[derive(Default)]
@@ -108,13 +115,15 @@ impl Api {
         &self,
         before: &Snapshot,
         tx: &mut Transaction,
+        scope: DataSearch<'_>,
         last: &mut LastSearch,
     ) -> Result<Vec<String>, Failure> {
+        let DataSearch::For(deployment) = scope else { return Ok(Vec::new()) };
         let services = Vec::from_iter(tx.changes.iter().filter_map(|change| match change {
             Change::Put(Object::Service(service)) => Some(service.as_ref()),
             _ => None,
         }));
-        let adoption = self.search_data(before, services, None, last).await;
+        let adoption = self.search_data(before, services, deployment, last).await;
         if let Some((_, refusal)) = adoption.refusals.first() {
             return Err(self.refusal(refusal));
         }

@@ -84,6 +84,7 @@ async fn denied_fields_are_denied_in_create_update_rollback_and_deployment() {
         (field("Mounts", json!([{"Source": "/etc", "Target": "/host"}]), Value::Null), "bind mount", ADMIN),
         (driver("bound", json!({"Options": {"type": "none", "o": "bind", "device": "/etc"}})), "volume driver", ADMIN),
         (driver("remote", json!({"Name": "sshfs"})), "volume driver", ADMIN),
+        (field("Labels", json!({"swarmlite.container-name": "db"}), Value::Null), "name a container", ADMIN),
         (field("CapabilityAdd", json!(["CAP_SYS_ADMIN"]), json!({"cap_add": ["SYS_ADMIN"]})), "capabilit", ADMIN),
         (field("Sysctls", sysctls.clone(), json!({"sysctls": sysctls})), "sysctl", ADMIN),
         (field("OomScoreAdj", json!(-500), json!({"oom_score_adj": -500})), "OOM", ADMIN),

@@ -29,9 +29,11 @@ const PLANNABLE: &str = "
     POST /services/create /services/X/update /secrets/create /secrets/X/update /configs/create /configs/X/update
          /swarmlite/services/X/promote /swarmlite/services/X/registry-auth
          /swarmlite/services/X/stop /swarmlite/services/X/start /swarmlite/stacks/X/stop /swarmlite/stacks/X/start
+    POST /swarmlite/stacks/X/services/stop /swarmlite/stacks/X/services/start
     DELETE /services/X /secrets/X /configs/X";
 const DEPLOY: &str = "
     POST /networks/create /swarmlite/images /swarmlite/images/missing-chunks /swarmlite/commit
+    POST /swarmlite/restart
     POST /swarmlite/stack-copies/X/prepare /swarmlite/stack-copies/X/start
     POST /swarmlite/volumes/X/backup /swarmlite/backup/run
     DELETE /swarmlite/stack-copies/X
@@ -44,7 +46,7 @@ const EXEC: &str = "
 /// These need `--exec` and the role `deploy`.
 const RUNS: &str = "POST /swarmlite/runs/X/attach /swarmlite/runs/X/renew /swarmlite/runs/X/resize";
 /// A dry run of this needs the role `plan`. A real request is like those of `RUNS`.
-const RUN: &str = "POST /swarmlite/services/X/run";
+const RUN: &str = "POST /swarmlite/services/X/run /swarmlite/runs";
 
 /// Parses lists in which each method precedes its paths.
 fn routes(lists: &[&str]) -> BTreeSet<String> {

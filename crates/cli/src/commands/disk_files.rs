@@ -8,7 +8,7 @@ use stack::FileSource;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Gives the loader access to the disk and the environment. Each path is read once, because it may be a pipe.
 pub(super) struct DiskFiles {
@@ -18,7 +18,7 @@ pub(super) struct DiskFiles {
 
 /// Reads at most [`MAX_FILE_BYTES`] bytes, so that a path such as `/dev/zero` cannot exhaust the memory.
 #[allow(clippy::disallowed_methods)] // `FileSource` is the loader's I/O trait, and this is its implementation.
-fn read_bounded(path: &str) -> io::Result<Vec<u8>> {
+fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > MAX_FILE_BYTES {
@@ -31,11 +31,16 @@ impl DiskFiles {
     pub(super) fn new(flags: &ProjectFlags) -> DiskFiles {
         DiskFiles { read: RefCell::default(), flags: flags.clone() }
     }
+
+    /// Returns the directory in which relative paths start, seen from the process's own.
+    fn base(&self) -> &Path {
+        Path::new(self.flags.directory.as_deref().unwrap_or_default())
+    }
 }
 
 impl FileSource for DiskFiles {
     fn read(&self, path: &str) -> io::Result<Vec<u8>> {
-        match self.read.borrow_mut().entry(path.to_owned()).or_insert_with(|| read_bounded(path)) {
+        match self.read.borrow_mut().entry(path.to_owned()).or_insert_with(|| read_bounded(&self.base().join(path))) {
             Ok(bytes) => Ok(bytes.clone()),
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 Err(io::Error::new(error.kind(), "no such file or directory"))
@@ -56,6 +61,7 @@ impl Workspace for DiskFiles {
             .map_err(|error| CliError::text(format!("failed to get the working directory: {error}")))?;
         let logical = std::env::var_os("PWD").map(PathBuf::from).filter(|logical| logical.is_absolute());
         let is_same_dir = |logical: &PathBuf| logical.canonicalize().is_ok_and(|path| path == real);
-        Ok(logical.filter(is_same_dir).unwrap_or(real))
+        let own = logical.filter(is_same_dir).unwrap_or(real);
+        Ok(if self.flags.directory.is_some() { own.join(self.base()).components().collect() } else { own })
     }
 }

@@ -147,7 +147,7 @@ mod tests {
         for (line, expected) in [
             ("status", Some(Stack)),
             ("status shop", None),
-            ("up -d", None),
+            ("up -d", Some(ProjectService)),
             ("-H ssh://one stack rm shop", Some(Stack)),
             ("logs -f web", Some(ProjectService)),
             ("logs --tail", None),

@@ -57,10 +57,16 @@ pub(super) async fn open(ctx: &Context, flags: &FileFlags) -> Result<Project, Cl
             let path = Path::new(name);
             ctx.read_file(path).await.map_err(|reason| cannot_read(path, reason))?.to_vec()
         };
-        sources.push(Source { name: name.clone(), text });
+        // Relative paths start beside the first file, so that must appear to be in the project's directory.
+        let in_directory = Path::new(name).file_name().filter(|_| ctx.project.directory.is_some());
+        sources.push(Source { name: in_directory.map_or(name.clone(), |own| own.display().to_string()), text });
+    }
+    if let Some(directory) = ctx.project.directory.as_ref().filter(|path| !Path::new(path).is_dir()) {
+        return Err(CliError::text(format!("invalid --project-directory: {directory} is not a directory")));
     }
     let files = DiskFiles::new(&ctx.project);
-    for name in &ctx.project.env_files {
+    let env_files = ctx.project.variable("COMPOSE_ENV_FILES");
+    for name in env_files.iter().flat_map(|list| list.split(',')) {
         files.read(name).map_err(|error| cannot_read(Path::new(name), error.to_string()))?;
     }
     Ok(Project::new(sources, [&ctx.project.profiles[..], &flags.profile].concat(), Box::new(files)))

@@ -5,13 +5,13 @@ use super::{DevClient, DevError, EngineKind, show};
 use crate::format::count;
 use engine::{ContainerSummary, DockerEngine, DockerOptions, Engine as _, EngineError, NetworkState, Networks as _};
 use labels::CONTAINER_NODE;
+use model::TASK_NAME_LABEL;
 use rustix::process::Signal;
 use std::time::Duration;
 
 /// The label that identifies a container's node.
 const NODE_LABEL: &str = "com.docker.swarm.node.id";
 /// The label with a task's name, which is also its container's name.
-const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
 /// How long to wait for a killed process to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -109,8 +109,10 @@ pub(super) async fn clean_up_containers(
 /// `docker commit` copies a task's labels into an image. A container started from that image has the labels but is not
 /// a task.
 fn is_task_of(container: &ContainerSummary, node: &str) -> bool {
-    let has_label = |label: &str, text: &str| container.labels.get(label).is_some_and(|found| found == text);
-    has_label(NODE_LABEL, node) && has_label(TASK_NAME_LABEL, &container.name)
+    let (name, labels) = (&container.name, &container.labels);
+    labels.get(NODE_LABEL).is_some_and(|found| found == node)
+        && labels.contains_key(TASK_NAME_LABEL)
+        && !model::has_copied_labels(name, labels)
 }
 
 /// Removes the cluster's networks from the engine and the host. Standalone containers are disconnected and keep

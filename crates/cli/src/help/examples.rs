@@ -37,7 +37,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     example("rollback", "Return to the code and the data from before the last 'deploy --backup'", "--with-data"),
     example("exec", "Open a shell in the service web", "web sh"),
     example("run", "Run a task of the application in a new container", "web rails db:seed"),
-    example("restart", "Restart web; its old task serves until the new one is ready", "web"),
+    example("restart", "Restart web in its container, with the current content of its mounted files", "web"),
     example("dev up", "Start three managers and two workers on this host", ""),
     example("dev up", "Try Swarmlite without Docker, with simulated containers", "--engine embedded"),
     example("dev kill", "Test failover by simulating a power failure of the leader", "leader --containers"),

@@ -201,6 +201,13 @@ pub(crate) fn env(text: &str) -> Result<String, String> {
     Ok(std::env::var(name).map(|value| format!("{name}={value}")).unwrap_or_else(|_| name.to_owned()))
 }
 
+/// Parses a number of seconds, as Compose's timeouts take it, or a duration with a unit.
+pub(crate) fn seconds(text: &str) -> Result<GoDuration, String> {
+    let parsed =
+        text.parse::<u32>().map_or_else(|_| duration(text), |count| Ok(GoDuration::from_secs(count.into())))?;
+    parsed.to_std().map(|_| parsed).ok_or_else(|| "a timeout cannot be negative".to_owned())
+}
+
 /// Parses an `--env-file` as Docker does: quotes and trailing spaces are part of the value.
 pub(crate) fn env_file(text: &str) -> Result<Vec<String>, String> {
     let lines = text.split('\n').map(|line| line.strip_suffix('\r').unwrap_or(line).trim_start());

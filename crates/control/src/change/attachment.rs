@@ -3,6 +3,7 @@
 use crate::{allocator::address, allocator::endpoint};
 use compact::Collect;
 use ipnet::IpNet;
+use model::Task;
 use model::{
     AddressRequest, Attachment, AttachmentId, Meta, Network, NetworkAttachment, NetworkId, NetworkName, NodeId,
     ReportedAttachment, Timestamp,
@@ -57,7 +58,7 @@ pub fn allocate(
     {
         return Ok((None, address));
     }
-    if !network.spec.attachable {
+    if !is_attachable_on(state, network, node) {
         return Err(AttachError::NotAttachable(network.spec.name.clone()));
     }
     let taken = |address| AttachError::Taken { network: network.spec.name.clone(), address };
@@ -143,9 +144,17 @@ fn is_on_node(state: &Snapshot, holder: &ObjectId, node: &NodeId) -> bool {
     }
 }
 
+/// Returns true if a node's standalone containers may join the network. As under Compose, they may join those of a
+/// project that runs on the node. That node is a member already, so unlike `attachable`, this opens it to no other.
+fn is_attachable_on(state: &Snapshot, network: &Network, node: &NodeId) -> bool {
+    let is_member = |task: &Task| task.attachments.iter().any(|at| at.network == network.id);
+    let opens_it = |task: &Task| task.data().is_compose && !task.is_confined() && is_member(task);
+    network.spec.attachable || !network.spec.ingress && state.tasks_on_node(node).any(|task| opens_it(task))
+}
+
 /// Converts a reported attachment, or returns `None` if it is invalid.
 fn validate_reported(state: &Snapshot, node: &NodeId, reported: &ReportedAttachment) -> Option<Attachment> {
-    let network = state.network(&reported.network).filter(|n| n.spec.attachable)?;
+    let network = state.network(&reported.network).filter(|network| is_attachable_on(state, network, node))?;
     let own = |holder: &ObjectId| matches!(holder, ObjectId::NetworkAttachment(_)) && is_on_node(state, holder, node);
     let is_free = |address: IpAddr| state.holders(&network.id, address).all(own);
     // Remove duplicates.

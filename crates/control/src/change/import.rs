@@ -115,6 +115,7 @@ fn task(state: &Snapshot, service: &Service, past: PastTask, now: Timestamp) -> 
         inherited_volumes: model::AnonymousVolumes::new(),
         data: None,
         parked: None,
+        stop_timeout: None,
         failover: model::Failover::default(),
         desired: if is_done { TaskState::Complete } else { TaskState::Shutdown },
         run_after: None,

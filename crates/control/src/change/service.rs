@@ -258,6 +258,7 @@ fn build_update(
         new.previous_spec.clone_from(&service.previous_spec);
     }
     new.progress.is_run_skipped = false;
+    new.progress.restart.take_if(|_| !has_same_tasks(&new.spec, &service.spec));
     // A deployment in progress must neither apply its defaults to this change, nor roll it back.
     if !rollback && (!has_same_tasks(&new.spec, &service.spec) || new.spec.labels != service.spec.labels) {
         new.progress.rollout = None;

@@ -1,9 +1,11 @@
-//! Requests to stop services, and to start them again. `orchestrator::stop` carries them out.
+//! Requests to stop, start and restart services. `stop` and `user_restart` in `orchestrator` carry them out.
 
 use super::Rejection;
 use super::stack_copy::is_in_stack;
-use model::StopCause;
-use model::{STACK_LABEL, Service, ServiceStop, StartOrder, Timestamp};
+use crate::planning::slot;
+use compact::Collect;
+use model::{STACK_LABEL, Service, ServiceRestart, ServiceStop, StartOrder, StopCause, Task, TaskState, Timestamp};
+use std::time::Duration;
 use store::{Snapshot, Transaction};
 
 /// Returns the services that stop and start with a stack. Its one-off commands go on.
@@ -12,11 +14,17 @@ pub fn services_of<'a>(state: &'a Snapshot, stack: &'a str) -> impl Iterator<Ite
     all.filter(move |service| is_in_stack(&service.spec.labels, stack) && service.progress.one_off.is_none())
 }
 
-/// Stops services. A `page` also replaces the maintenance page of those that are already stopped.
+/// Stops services. A `page` also replaces the maintenance page of those that are already stopped. A
+/// `timeout` replaces the grace period of their tasks.
 ///
 /// # Errors
 /// Fails for a one-off command.
-pub fn stop(services: &[&Service], page: Option<&str>, now: Timestamp) -> Result<Transaction, Rejection> {
+pub fn stop(
+    services: &[&Service],
+    page: Option<&str>,
+    timeout: Option<Duration>,
+    now: Timestamp,
+) -> Result<Transaction, Rejection> {
     let mut tx = Transaction::new(now);
     for &service in services {
         if service.progress.one_off.is_some() {
@@ -26,6 +34,7 @@ pub fn stop(services: &[&Service], page: Option<&str>, now: Timestamp) -> Result
         if let (Some(stop), Some(page)) = (&mut stopped.progress.stop, page.filter(|_| service.spec.has_routes())) {
             page.clone_into(&mut stop.page);
         }
+        stopped.progress.stop.iter_mut().for_each(|stop| stop.timeout = timeout);
         if stopped != *service {
             tx.update(stopped);
         }
@@ -38,7 +47,7 @@ pub fn stopped(service: &Service, cause: StopCause, now: Timestamp) -> Service {
     let mut stopped = service.clone();
     let stop = stopped.progress.stop.get_or_insert_with(|| new_stop(service, now));
     (stop.start, stop.cause) = (None, cause);
-    stopped.progress.rebalance = None;
+    (stopped.progress.rebalance, stopped.progress.restart) = (None, None);
     stopped
 }
 
@@ -54,6 +63,27 @@ pub fn start(services: &[&Service], order: StartOrder, now: Timestamp) -> Transa
         }
     }
     tx
+}
+
+/// Returns the service with a request to restart its replicas. A stopped service starts instead.
+pub fn restarted(state: &Snapshot, service: &Service, timeout: Option<Duration>, now: Timestamp) -> Service {
+    let mut restarted = service.clone();
+    if let Some(stop) = &mut restarted.progress.stop {
+        stop.start = Some(StartOrder::AfterDependencies);
+        restarted.progress.resumed_at = Some(now);
+        return restarted;
+    }
+    let slots = slot::load(state, &service.id);
+    let newest = slots.values().filter(|slot| slot.is_occupied()).filter_map(slot::Slot::newest);
+    // A replica that an earlier request is still starting must be ready before the next one stops.
+    let is_starting = |task: &Task| {
+        let is_successor = service.progress.restart.as_ref().is_some_and(|earlier| !earlier.tasks.contains(&task.id));
+        is_successor && task.is_active() && task.status.state < TaskState::Running
+    };
+    let tasks = newest.filter(|item| !is_starting(&item.task)).map(|item| item.task.id.clone()).collect_set();
+    (restarted.progress.restart, restarted.progress.rebalance) =
+        (Some(Box::new(ServiceRestart { tasks, timeout })), None);
+    restarted
 }
 
 /// Returns the reason why a user may not start the service now.
@@ -108,5 +138,6 @@ fn new_stop(service: &Service, at: Timestamp) -> Box<ServiceStop> {
         page: String::new(),
         start: None,
         cause: StopCause::User,
+        timeout: None,
     })
 }

@@ -8,7 +8,7 @@
 //! supervisor stops all other tasks of a drained node at once, and these after [`limits::DRAIN_TIMEOUT`].
 
 use crate::eligibility::is_down;
-use crate::orchestrator::{paused_update, restart};
+use crate::orchestrator::{paused_update, restart, stop_order};
 use crate::planning::context::ServiceContext;
 use crate::planning::order::drain_order;
 use crate::planning::slot::{Handover, RestartState, Slot, SlotTask, Slots, StopMode};
@@ -61,6 +61,9 @@ pub(crate) fn advance(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     let mut spare = serving.saturating_sub(slots.values().filter(has_node).count() / 2);
     for slot in slots.values_mut() {
         let Some(step) = next_step(context, slot) else { continue };
+        if step == Step::Stop && stop_order::awaits_dependents(context) {
+            continue;
+        }
         if step != Step::Replace(UpdateOrder::StartFirst) && keeps_serving(snapshot, slot) {
             let Some(left) = spare.checked_sub(1) else { continue };
             spare = left;

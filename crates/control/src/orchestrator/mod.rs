@@ -20,4 +20,6 @@ pub(crate) mod replicated;
 pub mod restart;
 pub mod standby;
 pub mod stop;
+pub mod stop_order;
 pub(crate) mod update;
+mod user_restart;

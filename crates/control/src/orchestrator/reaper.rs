@@ -99,8 +99,8 @@ fn interrupted_task(slot: &Slot) -> Option<TaskId> {
     slot.present().rfind(|i| is_waiting && i.was_suspended()).map(|i| i.task.id.clone())
 }
 
-/// Returns the task of a Compose service whose container ended last, until another container runs. The node copies the
-/// files of that container into the next one, whose task is already `Starting` by then.
+/// Returns the task of a Compose service whose container ended last, until another container runs. The next task, which
+/// is already `Starting` by then, resumes that container or gets its companions.
 fn task_with_files(slot: &Slot) -> Option<TaskId> {
     let has_run = |task: &&Task| {
         let container = task.status.container.as_ref();

@@ -8,7 +8,7 @@ use crate::allocator::endpoint::missing_ports;
 use crate::canary::lifecycle;
 use crate::hostnames;
 use crate::orchestrator::depends_on::{self, DependencyStatus};
-use crate::orchestrator::{canary, drain, one_off, stop};
+use crate::orchestrator::{canary, drain, one_off, stop, user_restart};
 use crate::planning::change_group::ChangeGroup;
 use crate::planning::context::ServiceContext;
 use crate::planning::dirty::SpecMatchCache;
@@ -169,11 +169,13 @@ fn run_loops(
         Mode::ReplicatedJob { .. } | Mode::GlobalJob => job::reconcile(context, slots),
     };
     stop::suspend(context, slots);
+    let restarted = user_restart::advance(context, slots);
     drain::advance(context, slots);
     restart::replace(context, slots);
     // A job has no rolling update: each change starts a new run.
-    let is_stopped = service.progress.stop.is_some();
-    let rolled = if is_stopped || context.service.spec.mode.is_job() { None } else { update::advance(context, slots) };
+    let is_paused = service.progress.stop.is_some() || service.progress.restart.is_some();
+    let rolled =
+        if is_paused || context.service.spec.mode.is_job() { restarted } else { update::advance(context, slots) };
     restart::promote(context, slots);
     // Rebalancing assigns tasks without the volume checks in `place_tasks`. Skip it while a volume operation requires
     // the service's tasks to be stopped.
@@ -182,7 +184,7 @@ fn run_loops(
         .local_mounts(1)
         .any(|mount| operation_in_progress(context.snapshot, &mount.name).is_some_and(VolumeOperation::holds_tasks));
     let rolled =
-        rolled.or_else(|| if is_held || is_stopped { None } else { rebalance::advance(context, slots, planner) });
+        rolled.or_else(|| if is_held || is_paused { None } else { rebalance::advance(context, slots, planner) });
     placement::place_tasks(context, slots, &Slots::new(), planner);
     reaper::orphan(context, slots);
     reaper::reap_removed(context, slots);

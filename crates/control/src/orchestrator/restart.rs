@@ -2,7 +2,8 @@
 
 use crate::eligibility::{Eligibility, down_since, eligibility, is_down};
 use crate::lost_tasks::awaited_node;
-use crate::orchestrator::{enforce, failover, paused_update};
+use crate::orchestrator::stop_order::shutdown_delay;
+use crate::orchestrator::{enforce, failover, paused_update, stop_order};
 use crate::planning::context::ServiceContext;
 use crate::planning::placement_rule::PlacementRule;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
@@ -80,12 +81,19 @@ pub(crate) fn retire(context: &mut ServiceContext<'_>, slot: &mut Slot) {
         if ended || is_on_lost_node {
             item.stop(failover::stop_mode(context, &item.task));
         } else if must_release_volumes(context.snapshot, &item.task) {
-            item.stop(StopMode::Because(StopReason::VolumeOperation));
+            stop_in_order(context, item, StopMode::Because(StopReason::VolumeOperation));
         } else if must_leave_drained_node(context, &item.task) {
-            item.stop(StopMode::Shutdown);
+            stop_in_order(context, item, StopMode::Shutdown);
         } else if enforce::must_leave(context.snapshot, context.service, &item.task) {
             item.stop(StopMode::Because(StopReason::NodeUnsuitable));
         }
+    }
+}
+
+/// Stops the task, unless its dependents are still stopping, and may need it.
+fn stop_in_order(context: &mut ServiceContext<'_>, item: &mut SlotTask, mode: StopMode) {
+    if item.task.status.state != TaskState::Running || !stop_order::awaits_dependents(context) {
+        item.stop(mode);
     }
 }
 
@@ -193,7 +201,11 @@ pub(crate) fn restart_state(context: &ServiceContext<'_>, newest: &SlotTask, kee
     }
     // A spec change may have fixed the cause, so reset the backoff.
     let failures = if !keeps_spec && newest.is_dirty(context) { 0 } else { failures_with(context.service, newest) };
-    let wait = delay_after_failure(context.service, failures, context.now);
+    // A server that exits with 0 has not failed, and counts as crashed only for its delay.
+    let is_first_exit = failures == 0
+        && restarts_at_once(context.service)
+        && has_outlived_failures(context.service, &newest.task, newest.task.status.at);
+    let wait = if is_first_exit { Duration::ZERO } else { delay_after_failure(context.service, failures, context.now) };
     RestartState { run_after: (!wait.is_zero()).then(|| context.now.plus(wait)), failures }
 }
 
@@ -214,8 +226,19 @@ fn failures_with(service: &Service, item: &SlotTask) -> u32 {
     }
 }
 
-/// Returns the restart delay after this many consecutive failures. The first delay is the policy's, as in Docker. It
-/// then doubles with each failure, up to the service's maximum or the policy's delay, whichever is longer.
+/// Returns true if the service's first restart has no delay, as under Compose. During a deployment it has, because the
+/// verdict allows only a few attempts, and the service's database may still be starting.
+fn restarts_at_once(service: &Service) -> bool {
+    let has_own_delay = service.spec.task.restart.as_ref().is_some_and(|policy| policy.delay.is_some());
+    service.progress.data.is_compose
+        && !has_own_delay
+        && !service.spec.mode.is_job()
+        && service.progress.rollout.is_none()
+}
+
+/// Returns the restart delay after this many consecutive failures. The first delay is the policy's, as in Docker, or
+/// none for a Compose service. It then doubles with each failure, up to the service's maximum or the policy's delay,
+/// whichever is longer.
 ///
 /// There is no backoff if the policy sets both `max_attempts` and `window`. With growing delays, too few attempts would
 /// fall within the window to ever reach the limit.
@@ -226,6 +249,11 @@ pub fn restart_delay(service: &Service, failures: u32) -> Duration {
     // A deployment soon decides about a task that keeps failing, and until then its database may come up at any moment.
     let is_judged = service.progress.rollout.is_some() && !delay.is_zero();
     let grows = backoff.on && !counts && !is_judged;
+    if restarts_at_once(service) && failures > 0 {
+        let doublings = failures.checked_sub(2).map(|count| if grows { count.min(20) } else { 0 });
+        let grown = doublings.map(|count| limits::RESTART_BACKOFF_MIN * (1 << count));
+        return grown.unwrap_or_default().min(backoff.max);
+    }
     let Some(doublings) = failures.checked_sub(1).filter(|n| *n > 0 && grows) else { return delay };
     let grown = delay.max(limits::RESTART_BACKOFF_MIN).saturating_mul(1 << doublings.min(20));
     grown.min(backoff.max).max(delay)
@@ -297,20 +325,11 @@ pub fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState {
         |t: &&Arc<Task>| !t.should_run() && !t.is_stop_provisional() && t.meta.updated_at < down_since(node);
     match snapshot.task(&task.id).filter(was_notified) {
         Some(stored) => {
-            let time = stored.spec.stop_grace_period().saturating_add(limits::KILL_MARGIN);
+            let time = stored.stop_grace_period().saturating_add(limits::KILL_MARGIN);
             ShutdownState::Unconfirmed(stored.meta.updated_at, time.saturating_add(shutdown_delay(snapshot, stored)))
         }
         None => ShutdownState::Ended,
     }
-}
-
-/// Returns how long the agent may keep the task running after the stop request: for the shutdown delay, or
-/// for the stop grace period if the proxies have requests in flight.
-pub fn shutdown_delay(snapshot: &Snapshot, task: &Task) -> Duration {
-    let service = snapshot.service(&task.service_id).filter(|_| !task.attachments.is_empty());
-    let Some(spec) = service.map(|service| service.effective_spec()) else { return Duration::ZERO };
-    let delay = spec.shutdown_delay.unwrap_or(limits::SHUTDOWN_DELAY_DEFAULT);
-    if spec.has_routes() && !delay.is_zero() { delay.max(task.spec.stop_grace_period()) } else { delay }
 }
 
 /// Returns true if a task that was told to stop has ended. For [`ShutdownState::Unconfirmed`], schedules another pass

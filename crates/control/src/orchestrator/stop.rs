@@ -5,51 +5,30 @@
 //! autoscaling pause. A changed spec replaces the held tasks, so that only the new version starts.
 
 use crate::canary::lifecycle;
-use crate::eligibility::is_down;
-use crate::orchestrator::{depends_on, paused_update};
+use crate::orchestrator::{depends_on, paused_update, stop_order};
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{SlotTask, Slots, StopMode};
-use model::{Service, StopReason, Task, TaskState, UpdateState};
-use std::time::Duration;
+use model::{Service, StopReason, TaskState, UpdateState};
 use store::Snapshot;
-
-/// How long a service keeps running for the services that depend on it and are stopping too.
-const DEPENDENTS_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often it checks them meanwhile. Their tasks do not trigger its reconcile pass.
-const DEPENDENTS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Stops the tasks that run although the service is stopped, and the held tasks that are outdated.
 pub(crate) fn suspend(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     let service = context.service;
     let Some(stop) = &service.progress.stop else { return };
     let runs = |item: &SlotTask| item.task.is_active() && !item.task.is_held_back();
-    let mut stops_running = service.is_stopped() && slots.values().any(|slot| slot.present().any(runs));
-    if stops_running
-        && has_stopping_dependent(context.snapshot, service)
-        && !context.has_elapsed(stop.at, DEPENDENTS_TIMEOUT)
-    {
-        context.wakes.push(context.now.plus(DEPENDENTS_INTERVAL));
-        stops_running = false;
-    }
+    let stops_running = service.is_stopped()
+        && slots.values().any(|slot| slot.present().any(runs))
+        && !stop_order::awaits_dependents(context);
     // The run of a job and a paused update keep their specs.
     let follows_spec = !service.spec.mode.is_job() && !paused_update::is_paused(service);
     for slot in slots.values_mut() {
         let may_update = follows_spec && context.accepts_tasks(&slot.key);
         for item in slot.present_mut().filter(|item| item.task.is_active()) {
             if if runs(item) { stops_running } else { may_update && item.is_dirty(context) } {
-                item.stop(StopMode::Because(StopReason::ServiceStopped));
+                item.stop_within(StopMode::Because(StopReason::ServiceStopped), stop.timeout);
             }
         }
     }
-}
-
-fn has_stopping_dependent(snapshot: &Snapshot, service: &Service) -> bool {
-    let runs = |task: &Task| {
-        task.status.state == TaskState::Running && !is_down(task.node_id.as_ref().and_then(|id| snapshot.node(id)))
-    };
-    let mut dependents =
-        snapshot.services().filter(|s| s.is_stopped() && s.spec.after.contains_key(&service.spec.name));
-    dependents.any(|dependent| snapshot.tasks_of_service(&dependent.id).any(|task| runs(task)))
 }
 
 /// Describes the dependency that the start of a service waits for. One that was removed or stays stopped does not count.

@@ -139,7 +139,12 @@ pub fn expand<'a>(snapshot: &Snapshot, keys: impl IntoIterator<Item = &'a Reconc
     let mut services = BTreeSet::new();
     let and_waiting = |id: &ServiceId| {
         let waiting = snapshot.service(id).into_iter().flat_map(|s| snapshot.waiting_for(&s.spec.name));
-        waiting.map(|s| s.id.clone()).chain([id.clone()]).collect::<Vec<_>>()
+        // The dependencies of a stopped service may be waiting for its tasks to end.
+        let stopped = snapshot.service(id).filter(|s| s.is_stopped());
+        let dependencies =
+            stopped.into_iter().flat_map(|s| s.spec.after.keys()).filter_map(|name| snapshot.service_named(name));
+        let stopping = dependencies.filter(|s| s.is_stopped()).map(|s| s.id.clone());
+        waiting.map(|s| s.id.clone()).chain(stopping).chain([id.clone()]).collect::<Vec<_>>()
     };
     let mut locator = VolumeLocator::new(snapshot);
     for key in keys {

@@ -12,6 +12,7 @@ use model::{
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use store::Snapshot;
 
 /// The maximum number of dead tasks that one change group deletes. The limit leaves space in the transaction for other
@@ -148,6 +149,14 @@ impl SlotTask {
         }
     }
 
+    /// Like [`SlotTask::stop`], with a user's grace period in place of the spec's.
+    pub(crate) fn stop_within(&mut self, mode: StopMode, timeout: Option<Duration>) {
+        self.stop(mode);
+        if self.is_present() && timeout.is_some() {
+            self.edit().stop_timeout = timeout;
+        }
+    }
+
     /// Returns the time at which the task started running. If it never ran, returns the time of its last state change.
     /// The node's clock may differ from the leader's, so the time is clamped between the task's creation and its last
     /// update.
@@ -163,10 +172,13 @@ impl SlotTask {
             && self.task.status.cause != Some(TaskCause::Interrupted)
     }
 
-    /// Returns true if the task was told to stop for a while: with its service, or for a move, backup or restore of its
-    /// volume.
+    /// Returns true if the task was told to stop for a while: with its service, for a restart, or for a move, backup or
+    /// restore of its volume.
     pub(crate) fn was_suspended(&self) -> bool {
-        matches!(self.task.status.stop_reason(), Some(StopReason::VolumeOperation | StopReason::ServiceStopped))
+        matches!(
+            self.task.status.stop_reason(),
+            Some(StopReason::VolumeOperation | StopReason::ServiceStopped | StopReason::Restart)
+        )
     }
 
     /// Returns true if the migration from Docker Swarm interrupted the task.
@@ -278,6 +290,7 @@ impl Slot {
             inherited_volumes: model::AnonymousVolumes::new(),
             data: None,
             parked: None,
+            stop_timeout: None,
             failover: model::Failover::default(),
             run_after: next.run_after,
             status: TaskStatus {

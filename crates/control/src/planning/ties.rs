@@ -16,7 +16,7 @@ use crate::volume_location::{
     host, local_paths, node_name, only_node, pinned_volumes, required_paths,
 };
 use compact::Collect;
-use model::{Constraint, DataSource, LeftData, Mount, NodeId, Service, Task, TaskCause};
+use model::{Constraint, DataSource, LeftData, Mount, NodeId, Service, StopReason, Task, TaskCause};
 use store::Snapshot;
 
 /// The maximum number of entries in a task's record of the data that it left behind.
@@ -74,6 +74,15 @@ enum Strength {
     Tolerates,
 }
 
+/// Returns the node with the stopped container that a Compose service's task could resume.
+fn container_node<'a>(slot: &'a Slot, task: &Task) -> Option<&'a NodeId> {
+    let last = slot.present().rfind(|item| item.task.node_id.is_some() && item.task.has_started())?;
+    let has_paused = !last.is_wanted() && (last.was_suspended() || last.ended_on_its_own());
+    let is_same =
+        last.task.status.stop_reason() == Some(StopReason::Restart) || is_same_container(&last.task.spec, &task.spec);
+    last.task.node_id.as_ref().filter(|_| has_paused && is_same && last.task.continues_container())
+}
+
 /// Returns the node on which the service's first replica has its data, or else the node on which it ran last.
 pub fn first_replica_node(snapshot: &Snapshot, service: &Service) -> Option<NodeId> {
     let (slots, mut locator) = (slot::load(snapshot, &service.id), VolumeLocator::new(snapshot));
@@ -126,6 +135,7 @@ impl Ties {
         own.add_unpinned_volumes(locator.snapshot, service, slot, task);
         own.add(node_before_migration(slot).as_ref(), Strength::Prefers, None);
         own.add_groups(locator, service, slot, task);
+        own.add(container_node(slot, task), Strength::Prefers, None);
         let earlier = slot.items.iter().rev().filter_map(|item| item.task.node_id.as_ref());
         for node in earlier.filter(|id| locator.snapshot.node(id).is_some_and(|node| node.is_disk_full())) {
             own.add(Some(node), Strength::Tolerates, None);

@@ -172,7 +172,7 @@ impl Script {
         let mut services = Vec::from_iter(services_of(&state, STACK));
         services.retain(|service| name.is_none_or(|name| service.spec.name.as_str() == name));
         let step = match verb {
-            "stop" => stop::stop(&services, None, now).unwrap(),
+            "stop" => stop::stop(&services, None, None, now).unwrap(),
             _ => stop::start(&services, StartOrder::AfterDependencies, now),
         };
         self.world.apply(&step).unwrap();

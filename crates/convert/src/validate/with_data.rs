@@ -35,7 +35,7 @@ impl DryRun<'_> {
             self.check("stack", stack.clone(), |run| {
                 // The leader commits this while the stack is stopped. A service that it creates again must wait too.
                 if services_of(run.store.base(), stack).all(Service::is_stopped) {
-                    apply(run, stop(&Vec::from_iter(services_of(&state, stack)), None, now)?)?;
+                    apply(run, stop(&Vec::from_iter(services_of(&state, stack)), None, None, now)?)?;
                 }
                 let step = forget_newer(&run.store.snapshot(), stack, now);
                 Ok(apply(run, step)?)

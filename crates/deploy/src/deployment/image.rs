@@ -67,13 +67,52 @@ impl Deployment<'_> {
             auth: Secret(self.known.logins.get(&tag_of(&name)).cloned().unwrap_or_default()),
             name,
         };
-        let found = self.look_up(names.into_iter().map(with_login).collect()).await?;
-        let private = Vec::from_iter(found.iter().filter(|image| image.needs_login).map(|image| image.name.clone()));
-        self.known.found.extend(found.into_iter().map(|image| (image.name.clone(), image)));
-        self.try_logins(private).await?;
+        self.find_images(names.into_iter().map(with_login).collect()).await?;
         self.check_release()?;
         self.prefer_copies_of_manager(stack, &pushed).await;
         self.keep_images_with_data(stack).await
+    }
+
+    /// Drops the builds of the images that a registry has, as `docker compose up` does. A service that runs the registry's
+    /// image is not built during an outage of that registry either.
+    pub(super) async fn prefer_published_images(&mut self, stack: &mut Stack) -> Result<(), CommandError> {
+        let bases = stack
+            .services
+            .iter()
+            .flat_map(|own| &own.build)
+            .flat_map(|own| own.service_contexts.values().cloned())
+            .collect_set();
+        let is_candidate =
+            |own: &StackService| own.is_published && own.build.is_some() && !bases.contains(&own.spec.name);
+        let name_of = |own: &StackService| familiar_name(image_of(&own.spec));
+        let mut names = stack.services.iter().filter(|own| is_candidate(own)).map(name_of).collect_set();
+        if !self.options.prefers_published || names.is_empty() {
+            return Ok(());
+        }
+        let pushed = resolve::pushed_tags(self.ctx).await?;
+        names.retain(|name| !pushed.contains(&tag_of(name)));
+        let lookups = names.iter().map(|name| ImageLookup { name: name.clone(), auth: Secret::default() });
+        self.find_images(lookups.collect()).await?;
+        let deployed = self.ctx.lookup().services(self.stack).await?;
+        let is_pulled = |name: &String| {
+            self.known.found.get(name).is_some_and(|found| !found.digest.is_empty())
+                || deployed.iter().any(|own| resolve::digest_of_tag(image_of(&own.spec), name).is_some())
+        };
+        names.retain(is_pulled);
+        stack
+            .services
+            .iter_mut()
+            .filter(|own| is_candidate(own) && names.contains(&name_of(own)))
+            .for_each(|own| own.build = None);
+        self.known.found.retain(|name, _| names.contains(name));
+        Ok(())
+    }
+
+    async fn find_images(&mut self, images: Vec<ImageLookup>) -> Result<(), CommandError> {
+        let found = self.look_up(images).await?;
+        let private = Vec::from_iter(found.iter().filter(|image| image.needs_login).map(|image| image.name.clone()));
+        self.known.found.extend(found.into_iter().map(|image| (image.name.clone(), image)));
+        self.try_logins(private).await
     }
 
     /// Keeps the images of the services that only a build gives one. The latest push may be a release that has failed,

@@ -9,16 +9,15 @@ use crate::drift::LiveStack;
 use crate::error::{CommandError, MAX_CONFLICT_RETRIES};
 use crate::grant::user_name;
 use crate::plan;
-use crate::project::short_name;
 use crate::session::StackSession;
 use crate::version::names;
 use compact::Collect;
-use docker_api::client::{ClientError, escape};
+use docker_api::client::ClientError;
 use docker_api::{
-    CommitResponse, DeploymentProgress, DeploymentRequest, DryRunReport, SecretOrConfig, SecretOrConfigSpec, Service,
-    ServiceSpec, StackChanges,
+    CommitResponse, DeploymentRequest, DryRunReport, SecretOrConfig, SecretOrConfigSpec, Service, ServiceSpec,
+    StackChanges,
 };
-use model::{DependencyKind, RolloutState};
+use model::DependencyKind;
 use stack::STACK_LABEL;
 use std::collections::BTreeMap;
 
@@ -29,8 +28,6 @@ enum VersionCause<'a> {
     Data,
     /// The new spec of a service.
     Service(&'a ServiceSpec),
-    /// New tasks with the same specs, for the services of these names.
-    Restart(&'a [String]),
 }
 
 /// Replaces the secret or config `current` by `new`, if one stack uses it and `swarmlite deploy` manages that stack.
@@ -86,60 +83,6 @@ pub(crate) async fn update_service(
         Some(errors) => errors.first().map_or(Ok(()), |error| Err(CommandError::text(error.message.clone())))?,
     }
     Ok(None)
-}
-
-/// Replaces the tasks of these services as `swarmlite deploy` would, which starts a server's new task first. Returns
-/// `None`, and changes nothing, if that command does not manage the stack.
-///
-/// # Errors
-/// Fails if a service is stopped, if a deployment is in progress, or if the swarm rejects the change.
-pub async fn restart(session: &StackSession<'_>, names: &[String]) -> Result<Option<CommitResponse>, CommandError> {
-    for _ in 0..MAX_CONFLICT_RETRIES {
-        let Some(changes) = restart_changes(session, names).await? else { return Ok(None) };
-        let response = atomic::commit(session, &changes).await?;
-        if let Some(error) = response.errors.first() {
-            return Err(CommandError::text(format!("cannot restart service {}: {}", error.name, error.message)));
-        }
-        if !response.is_outdated {
-            return Ok(Some(response).filter(|response| !response.is_too_large));
-        }
-        session.refresh().await?;
-    }
-    Err(kept_changing(session))
-}
-
-/// Returns the changes of [`restart`].
-pub(crate) async fn restart_changes(
-    session: &StackSession<'_>,
-    names: &[String],
-) -> Result<Option<StackChanges>, CommandError> {
-    let stack = session.stack;
-    // The restart would supersede that deployment, and get the blame for its failure.
-    let latest: Option<DeploymentProgress> =
-        match session.client().get(&format!("/swarmlite/stacks/{}/deployment", escape(stack)), &[]).await {
-            Err(ClientError::Daemon { status: 404, .. }) => None,
-            progress => Some(progress?),
-        };
-    if latest.and_then(|own| RolloutState::parse(&own.state)).is_some_and(RolloutState::is_active) {
-        return Err(CommandError::text(format!(
-            "cannot restart services of stack {stack}, because a deployment is in progress: wait until `swarmlite status` \
-             shows its outcome"
-        )));
-    }
-    let (all, mut services) = (session.lookup().services(stack).await?, Vec::new());
-    for name in names {
-        let service = all.iter().find(|service| service.spec.name == *name);
-        let service = service.ok_or_else(|| CommandError::text(format!("stack {stack} has no service {name}")))?;
-        if service.is_stopped {
-            let name = short_name(stack, name);
-            return Err(CommandError::text(format!("service {name} is stopped: run `swarmlite start {name}`")));
-        }
-        let mut spec = service.spec.clone();
-        spec.task_template.force_update = spec.task_template.force_update.saturating_add(1);
-        services.push(spec);
-    }
-    let request = new_version(session, VersionCause::Restart(names)).await?;
-    Ok(request.map(|request| StackChanges { services, deployment: Some(request), ..StackChanges::default() }))
 }
 
 fn kept_changing(session: &StackSession<'_>) -> CommandError {
@@ -207,7 +150,6 @@ async fn new_version(
     let changed = match cause {
         VersionCause::Data => &[],
         VersionCause::Service(edited) => std::slice::from_ref(&edited.name),
-        VersionCause::Restart(names) => names,
     };
     let listed = names(&running.specs.services);
     for old in changed.iter().filter(|name| !listed.contains(*name)).filter_map(|name| existing.get(name)) {
@@ -232,16 +174,9 @@ async fn new_version(
     let options = Options { policy: state.policy, commit: running.stamp.commit.clone(), ..Options::default() };
     let (policy, timeout) = (options.policy, options.timeout);
     let deployment = Deployment { existing, ..Deployment::new(session, options) };
-    // After another client's change, the restart is the first version that has it.
-    let is_same_release = matches!(cause, VersionCause::Restart(_)) && live.changed(&record).is_empty();
-    let (inputs, restart_of) = (deployment.inputs(&record), record.origin().filter(|_| is_same_release));
+    let inputs = deployment.inputs(&record);
     let repeats = deployment.new_version(now).add_to(&mut record, session, &live, &user_name(session).await);
     record.versions[0].stamp.inputs = inputs;
-    record.versions[0].stamp.restart_of = restart_of;
-    // A series of restarts takes one place in the history.
-    if restart_of.is_some() && record.versions.get(1).is_some_and(|earlier| earlier.stamp.restart_of == restart_of) {
-        record.versions.remove(1);
-    }
     let Some((config, count)) = record.to_config(session, stack) else { return Ok(None) };
     let as_in_file = running.specs.services.iter().filter(|spec| deployment.existing.contains_key(&spec.name));
     Ok(Some(DeploymentRequest {

@@ -11,8 +11,8 @@ use std::path::PathBuf;
 pub trait Checkout {
     /// Returns whether a path is something else than a directory, or `None` if it does not exist.
     fn is_file(&self, path: &str) -> Option<bool>;
-    /// Reads a source.
-    async fn read(&self, path: &str) -> LocalSource;
+    /// Reads a source. Its untracked files may exceed a config only if it `is_read_only`: they are probably data otherwise.
+    async fn read(&self, path: &str, is_read_only: bool) -> LocalSource;
     /// Reads the tracked files of a source as Git's index has them. Returns `None` if the working tree has the same.
     async fn read_staged(&self, path: &str) -> Option<Result<Content, String>>;
     /// Returns the contents that the files of a source had in recent commits.

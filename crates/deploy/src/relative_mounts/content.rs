@@ -1,7 +1,7 @@
 //! The files of a relative source, and their form as the data of a config.
 
 use docker_api::FileTarget;
-use model::limits::CONFIG_BYTES_LIMIT;
+use model::limits::{ARCHIVE_BYTES_MAX, CONFIG_BYTES_LIMIT};
 use model::{FileVersions, PROJECT_FILES_NAME};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -48,7 +48,7 @@ pub enum Kind {
     Link,
 }
 
-/// Returns the error for content that no config can hold.
+/// Returns the error for content that cannot be sent.
 pub fn too_large() -> io::Error {
     io::Error::other("it is too large, so copy it into the image if it is not data")
 }
@@ -102,7 +102,7 @@ fn archive(entries: &mut dyn Iterator<Item = (&PathBuf, &Entry)>, is_for_volume:
             _ => archive.append_data(&mut header, name, data)?,
         }
     }
-    Some(archive.into_inner()?).filter(|data| data.len() < CONFIG_BYTES_LIMIT).ok_or_else(too_large)
+    Some(archive.into_inner()?).filter(|data| data.len() <= ARCHIVE_BYTES_MAX).ok_or_else(too_large)
 }
 
 // === impl Entry ===
@@ -196,10 +196,10 @@ impl Content {
     pub(super) fn pack(&self) -> io::Result<(Vec<u8>, u32)> {
         let root = self.root().ok_or(io::ErrorKind::NotFound)?;
         let mode = root.mode & READ_ONLY_BITS;
-        if !root.data.is_empty() {
+        if (1..CONFIG_BYTES_LIMIT).contains(&root.data.len()) {
             return Ok((root.data.clone(), mode));
         }
-        // A config cannot be empty, so an empty file is the root of an archive.
+        // A file that is empty, or too large for a config, is the root of an archive.
         let mut entries = self.entries.iter().skip(usize::from(root.kind == Kind::Directory));
         Ok((archive(&mut entries, false)?, mode | FileTarget::DIRECTORY))
     }

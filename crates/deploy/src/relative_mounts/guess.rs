@@ -136,7 +136,7 @@ pub(super) fn names_data(path: &Path) -> bool {
     name == "acme.json" || !has_extension(path, &TEXT_EXTENSIONS) && words(&name).any(is_data)
 }
 
-fn is_binary(path: &Path, data: &[u8]) -> bool {
+pub(super) fn is_binary(path: &Path, data: &[u8]) -> bool {
     data.contains(&0) && !has_extension(path, &ASSET_EXTENSIONS)
 }
 

@@ -31,15 +31,21 @@ pub(super) fn notes(source: &Source, plan: &Plan, facts: &Facts) -> Vec<String> 
         Plan::Volume { is_tracked } => *is_tracked && !is_on_node,
         Plan::Bind(_) | Plan::Part(_) => return notes,
     };
-    let filled =
-        if *plan == (Plan::Send { is_tracked: true }) { source.filled_templates() } else { Content::default() };
-    notes.extend(filled.files().map(|(name, _)| format!("is sent with {}, whose template Git tracks", name.display())));
+    let filled = if *plan == (Plan::Send { is_tracked: true }) {
+        source.untracked_configuration(facts)
+    } else {
+        Content::default()
+    };
+    if let Some((first, _)) = filled.files().next() {
+        let more = Some(filled.files().count() - 1).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
+        notes.push(format!("is sent with {}{}, which Git does not track", first.display(), more.unwrap_or_default()));
+    }
     let untracked = source.local.git.iter().flat_map(|git| &git.untracked);
     let omitted = untracked.filter(|name| omits && !filled.entries.contains_key(*name));
     let names = Vec::from_iter(omitted.map(|name| name.display().to_string())).join(", ");
     if !names.is_empty() {
         notes
-            .push(format!("is sent without untracked files such as {names}; to send one, run `git add --force` on it"));
+            .push(format!("is sent without untracked files such as {names}; to send one, mount it by itself with `:ro`, or as a secret"));
     }
     if source.is_staged {
         notes.push("is also on a node, so its uncommitted changes count as data, and are not deployed".into());

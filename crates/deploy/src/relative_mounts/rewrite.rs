@@ -12,11 +12,12 @@ use docker_api::client::escape;
 use docker_api::{
     ConfigReference, ContainerSpec, Data, FileTarget, Mount, SecretOrConfig, SecretOrConfigSpec, VolumeOptions,
 };
+use images::FilesImage;
 use labels::TRACKED_FILES;
-use model::limits::DEPENDENCY_NAME_CHARS_MAX;
+use model::limits::{CONFIG_BYTES_LIMIT, DEPENDENCY_NAME_CHARS_MAX};
 use model::{FILE_SUBPATH, FileVersions, PROJECT_FILES_NAME};
 use ring::digest::{SHA256, digest};
-use stack::{Diagnostic, Stack};
+use stack::{Diagnostic, LargeArchive, Stack};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -237,7 +238,8 @@ impl Rewriter<'_> {
     async fn send(&self, stack: &mut Stack, source: &Source, is_tracked: bool) -> Result<(String, u32), String> {
         let mut content = source.content(is_tracked).map_err(|reason| source.question(&reason))?.clone();
         if is_tracked {
-            content.entries.extend(source.filled_templates().entries);
+            let untracked = source.untracked_configuration(self.facts).entries;
+            untracked.into_iter().for_each(|(path, entry)| _ = content.entries.entry(path).or_insert(entry));
             content.trim();
         }
         for (volume, _) in self.plans.iter().filter(|(_, plan)| matches!(plan, Plan::Volume { .. })) {
@@ -245,7 +247,18 @@ impl Rewriter<'_> {
         }
         self.check_nesting(source, content.has_files())?;
         content.add(Path::new(""), Kind::Directory);
-        for (path, kind) in self.mount_points(stack, source, &Plan::Send { is_tracked }) {
+        let mount_points = self.mount_points(stack, source, &Plan::Send { is_tracked });
+        let is_missed = |path: &&PathBuf| !path.ancestors().any(|own| mount_points.contains_key(own));
+        let checks_keys = is_tracked && self.facts.is_compose && source.is_new();
+        if let Some(key) = source.untracked_credentials().find(is_missed).filter(|_| checks_keys) {
+            let (file, target) = (join(&source.path, key), join(&source.mounts[0].1.target, key));
+            return Err(format!(
+                "`{file}` is a private key or a `.env` file that Git does not track, so it is not sent with `{}`: add it \
+                 to `secrets` with the target {target}, or hide it with the mount `/dev/null:{target}:ro`",
+                source.path
+            ));
+        }
+        for (path, kind) in mount_points {
             content.add(&path, kind);
         }
         let (data, mode) = content.pack().map_err(|error| source.question(&format!("cannot be sent: {error}")))?;
@@ -347,7 +360,15 @@ impl Rewriter<'_> {
         format!("{:.*}-{hash:.HASH_CHARS$}", DEPENDENCY_NAME_CHARS_MAX - HASH_CHARS - 1, self.facts.name(&source.path))
     }
 
-    fn add_config(&self, stack: &mut Stack, source: &Source, name: &str, data: Vec<u8>, is_tracked: bool) {
+    fn add_config(&self, stack: &mut Stack, source: &Source, name: &str, mut data: Vec<u8>, is_tracked: bool) {
+        if data.len() >= CONFIG_BYTES_LIMIT {
+            let tag = text::hex(digest(&SHA256, source.path.as_bytes()).as_ref());
+            let image = format!("{}-files:{tag:.HASH_CHARS$}", self.facts.stack.to_lowercase());
+            let link = FilesImage::new(data.clone()).link.encode();
+            stack
+                .archives
+                .insert(name.to_owned(), LargeArchive { image, data: Data(std::mem::replace(&mut data, link)) });
+        }
         let mut labels = self.facts.labels(&source.path);
         labels.extend(is_tracked.then(|| (TRACKED_FILES.to_owned(), "true".to_owned())));
         stack.origins.insert(("config".to_owned(), name.to_owned()), source.origin.clone());

@@ -1,18 +1,21 @@
 //! The facts about one relative source: its mounts, its files, and what the swarm already has in its place.
 
 use super::checkout::{Checkout, LocalSource};
-use super::content::Content;
+use super::content::{Content, Entry};
 use super::guess::{self, Meaning};
 use docker_api::{BindOptions, HostPath, HostPaths, Mount, SecretOrConfigSpec, ServiceSpec, VolumeOptions};
 use labels::{RELATIVE_MOUNT, TRACKED_FILES};
 use model::PROJECT_FILES_NAME;
-use model::limits::CONFIG_BYTES_LIMIT;
+use model::limits::ARCHIVE_BYTES_MAX;
 use stack::{Diagnostic, Origin, STACK_LABEL, Stack};
 use std::collections::BTreeMap;
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 
 /// The words that mark a file as the template of another one.
 const TEMPLATE_WORDS: [&str; 4] = ["dist", "example", "sample", "template"];
+
+/// The directories that tools fill for one machine.
+const GENERATED: [&str; 4] = [".venv", "__pycache__", "node_modules", "venv"];
 
 /// The state and features of the swarm on which relative mounts depend.
 #[derive(Default)]
@@ -109,6 +112,16 @@ fn service_key<'s>(stack: &str, spec: &'s ServiceSpec) -> &'s str {
     spec.name.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(&spec.name)
 }
 
+fn is_credential(path: &Path, file: &Entry) -> bool {
+    let one = Content { entries: compact::map([(path.to_owned(), file.clone())]) };
+    one.has_credentials() || one.has_wireguard_key() || is_key_file(path)
+}
+
+/// Returns true if a file has the extension of a key that is not text.
+pub(super) fn is_key_file(path: &Path) -> bool {
+    path.extension().is_some_and(|own| ["jks", "key", "p12", "pfx"].iter().any(|known| own == *known))
+}
+
 fn has_several_tasks(spec: &ServiceSpec) -> bool {
     let mode = &spec.mode;
     mode.global.is_some() || mode.global_job.is_some() || mode.replicated.as_ref().is_some_and(|r| r.replicas > Some(1))
@@ -142,7 +155,8 @@ pub(super) async fn sources(stack: &Stack, facts: &Facts, checkout: &dyn Checkou
             is_staged: false,
         };
         if !source.is_in_home() {
-            (source.is_local_file, source.local) = (checkout.is_file(absolute), checkout.read(absolute).await);
+            (source.is_local_file, source.local) =
+                (checkout.is_file(absolute), checkout.read(absolute, is_read_only).await);
         }
         source.earlier = source.recall(&facts.stack, &facts.running, facts);
         if let Some(original) = facts.copy.as_ref().filter(|_| source.is_new()) {
@@ -289,6 +303,37 @@ impl Source {
         filled
     }
 
+    /// Returns the untracked files that are sent with the tracked ones. Under Compose, a read-only directory has its
+    /// ignored configuration too. Credentials, and files that look like data, stay on this machine.
+    pub(super) fn untracked_configuration(&self, facts: &Facts) -> Content {
+        let mut found = self.filled_templates();
+        if !facts.is_compose || self.is_written() {
+            return found;
+        }
+        for (path, file) in self.untracked_files().filter(|(path, file)| !is_credential(path, file)) {
+            if !guess::is_binary(path, &file.data) && !path.ancestors().any(guess::names_data) {
+                let with_parents =
+                    path.ancestors().filter_map(|own| self.content(false).ok()?.entries.get_key_value(own));
+                found.entries.extend(with_parents.map(|(path, entry)| (path.clone(), entry.clone())));
+            }
+        }
+        found
+    }
+
+    /// Returns the untracked keys and `.env` files of a read-only directory.
+    pub(super) fn untracked_credentials(&self) -> impl Iterator<Item = &PathBuf> {
+        let all = self.untracked_files().filter(|(path, file)| !self.is_written() && is_credential(path, file));
+        all.map(|(path, _)| path)
+    }
+
+    fn untracked_files(&self) -> impl Iterator<Item = (&PathBuf, &Entry)> {
+        let (tracked, all) = (self.content(true).ok(), self.content(false).ok());
+        let is_generated = |path: &Path| path.iter().any(|name| GENERATED.iter().any(|known| name == *known));
+        let files = all.into_iter().flat_map(Content::files);
+        files
+            .filter(move |(path, _)| tracked.is_some_and(|own| !own.entries.contains_key(*path)) && !is_generated(path))
+    }
+
     pub(super) fn guess(&self) -> Result<Meaning, String> {
         guess::meaning(&self.path, &Vec::from_iter(self.mounts.iter().map(|(_, mount)| mount)), self.content(false)?)
     }
@@ -348,10 +393,10 @@ impl Source {
         };
         format!(
             "`{path}` {reason}. Correct that, or write the line that you mean:\n  \
-             - {path}:{target}:ro  # send it from this machine, read-only; it must have content, under {} KiB\n  \
+             - {path}:{target}:ro  # send it from this machine, read-only; it must have content, under {} MiB\n  \
              - {volume}  # {advice}; also add `{key}:` to the top-level `volumes`\n  \
              - {}:{target}{}  # use this path on the nodes",
-            CONFIG_BYTES_LIMIT >> 10,
+            ARCHIVE_BYTES_MAX >> 20,
             self.earlier.binds.first().unwrap_or(&self.absolute),
             if self.is_written() { "" } else { ":ro" }
         )

@@ -208,14 +208,14 @@ impl Scope {
     fn keep_reason(&self, name: &str, record: Option<&SwarmVolume>, relative: Option<&String>) -> Option<String> {
         let Scope::Compose { defined, external } = self else { return None };
         let is_defined = |defined: &Definitions| {
-            let is_used = || record.into_iter().flat_map(writers).any(|service| defined.services.contains_key(service));
+            let is_used = || record.into_iter().flat_map(writers).any(|service| defined.services.contains(service));
             // The name of a volume for each replica is a template.
             let is_it = |declared: &String| match declared.split_once("{{").zip(declared.rsplit_once("}}")) {
                 Some(((start, _), (_, end))) => name.starts_with(start) && name.ends_with(end) && is_used(),
                 None => declared == name,
             };
             match record.and_then(|record| record.anonymous.as_ref()) {
-                Some(mount) => defined.services.contains_key(&mount.service),
+                Some(mount) => defined.services.contains(&mount.service),
                 None => defined.volumes.iter().any(is_it),
             }
         };

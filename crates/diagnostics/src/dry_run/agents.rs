@@ -121,7 +121,7 @@ fn next_state(task: &Task) -> Option<(TaskState, Duration)> {
         return None;
     }
     if !task.should_run() {
-        let grace = task.spec.stop_grace_period();
+        let grace = task.stop_grace_period();
         let runs = state >= TaskState::Starting;
         return Some((TaskState::Shutdown, if runs { STOP_TIME.min(grace) } else { Duration::ZERO }));
     }

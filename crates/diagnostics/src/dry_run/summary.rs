@@ -56,12 +56,12 @@ fn service(old: &Service, new: &Service) -> Vec<String> {
             after.is_image_pushed = before.is_image_pushed;
         }
         let changed_variables = differing("variable", &variables(before), &variables(after));
-        let changed_files = differing("file", &files(before), &files(after));
+        let companions = differing("file", &files(before), &files(after));
         if let Some(text) = changed_variables {
             after.env.clone_from(&before.env);
             out.push(text);
         }
-        out.extend(changed_files);
+        out.extend(companions);
         // The control loops select the data of a new spec later, so a missing selection is no change.
         if !out.is_empty() {
             after.configs.clone_from(&before.configs);

@@ -149,6 +149,7 @@ fn job_follows_its_run() {
 fn service_that_does_not_run_has_a_reason() {
     let state = |web: &Fixture| (web.at(1).health, web.at(1).inactivity);
     let stop = |start: Option<StartOrder>| ServiceStop {
+        timeout: None,
         cause: model::StopCause::User,
         at: STARTED,
         spec_version: 1,

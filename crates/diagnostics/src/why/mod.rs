@@ -262,6 +262,13 @@ impl<'a> Explainer<'a> {
         lines.extend(self.next_run());
         lines.extend((!update.is_empty()).then(|| update.to_owned()));
         lines.extend(rebalance::status_line(self.service));
+        lines.extend(
+            self.service
+                .progress
+                .restart
+                .as_ref()
+                .map(|_| "a restart is in progress, one replica at a time".to_owned()),
+        );
         lines.extend(control::orchestrator::drain::status_line(self.snapshot, self.service));
         lines.extend(
             missing_ports(self.service)

@@ -282,10 +282,10 @@ fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
         }
         Some(_) => match &task.spec.runtime {
             Runtime::Container(_) => {
-                let grace = task.spec.stop_grace_period();
+                let grace = task.stop_grace_period();
                 // `updated_at` approximates the time of the stop request: the request updates the task, and the node
                 // sends no further status until the task has stopped.
-                let delay = control::orchestrator::restart::shutdown_delay(explainer.snapshot, task);
+                let delay = control::orchestrator::stop_order::shutdown_delay(explainer.snapshot, task);
                 let limit = delay.saturating_add(grace).saturating_add(limits::KILL_MARGIN);
                 let late = explainer.now.since(task.meta.updated_at.plus(limit));
                 if late.is_zero() {

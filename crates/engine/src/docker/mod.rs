@@ -1,7 +1,7 @@
 //! The [`Engine`] implementation for Docker, based on bollard.
 
 mod archive;
-mod changed_files;
+mod companions;
 mod connect;
 mod create;
 mod describe;
@@ -27,7 +27,7 @@ mod usage;
 mod volumes;
 
 use crate::{
-    ContainerEvent, ContainerState, ContainerSummary, CopyScope, Engine, EngineError, HostFiles, LogChunk, LogOptions,
+    ContainerEvent, ContainerState, ContainerSummary, Engine, EngineError, HostFiles, LogChunk, LogOptions,
     NewContainer,
 };
 use async_trait::async_trait;
@@ -440,8 +440,16 @@ impl Engine for DockerEngine {
         start_check::obstacle(self, container).await
     }
 
-    async fn copy_changed_files(&self, from: &str, to: &str, scope: CopyScope) -> Result<(), EngineError> {
-        self.copy_changes(from, to, scope).await
+    async fn copy_companions(&self, from: &str, to: &str) -> Result<(), EngineError> {
+        self.copy_from(from, to).await
+    }
+
+    async fn has_current_companions(&self, id: &str) -> Result<bool, EngineError> {
+        self.are_companions_current(id).await
+    }
+
+    async fn rename(&self, id: &str, name: &str) -> Result<(), EngineError> {
+        volumes::compose_guard::rename(self, id, name).await
     }
 
     async fn save_companions(&self, id: &str) -> Result<(), EngineError> {

@@ -10,7 +10,7 @@ use bollard::models::{
 use bollard::query_parameters::EventsOptionsBuilder;
 use compact::Collect;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
-use model::{AnonymousVolumes, PortStatus, Protocol, VolumeName, secret_env};
+use model::{AnonymousVolumes, PortStatus, Protocol, Timestamp, VolumeName, secret_env};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -31,7 +31,9 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
         Some(Status::EXITED | Status::STOPPED | Status::DEAD | Status::REMOVING) => ContainerPhase::Exited,
         Some(Status::CREATED | Status::EMPTY) | None => ContainerPhase::Created,
     };
+    let endpoints = response.network_settings.iter().flat_map(|settings| settings.networks.iter().flatten());
     let is_paused = state.status == Some(Status::PAUSED);
+    let is_dead = matches!(state.status, Some(Status::DEAD | Status::REMOVING));
     let health_check = health_check(&config).map(Box::new);
     let retries = config.healthcheck.and_then(|h| h.retries).filter(|n| *n > 0).unwrap_or(DEFAULT_HEALTH_RETRIES);
     let labels: BTreeMap<String, String> = config.labels.unwrap_or_default().into_iter().collect_map();
@@ -42,8 +44,11 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
         id: response.id.unwrap_or_default(),
         name: response.name.map(|n| n.trim_start_matches('/').to_owned()).unwrap_or_default(),
         labels,
+        is_dead,
         phase,
         pid: state.pid.unwrap_or_default(),
+        started_at: state.started_at.as_deref().and_then(since_epoch).map(Timestamp::from_unix).unwrap_or_default(),
+        networks: Vec::from_iter(endpoints.map(|(name, _)| name.clone()).collect_set()),
         exposed_port: super::sockets::only_tcp_port(config.exposed_ports.iter().flatten()),
         is_sandboxed: response.host_config.and_then(|host| host.runtime).is_some_and(|name| is_sandbox(&name)),
         exit_code: (phase == ContainerPhase::Exited).then(|| state.exit_code.unwrap_or_default()),
@@ -240,10 +245,11 @@ pub(super) fn events(docker: &Docker, label: &str, since: Option<String>) -> Box
 /// The numbers of `SIGHUP`, `SIGUSR1` and `SIGUSR2`, which do not ask a program to exit.
 const RELOAD_SIGNALS: [&str; 3] = ["1", "10", "12"];
 
-/// Returns the container's recorded exit events up to `now`: `die` for each exit, and also `stop` if a request
+/// Returns the exit events of the container's last run up to `now`: `die` for its exit, and also `stop` if a request
 /// caused the exit. The engine records its own `stop` only after the exit, so the signal before it counts as one.
 pub(super) async fn exit_events(docker: &Docker, id: &str, now: &str) -> Result<Vec<String>, bollard::errors::Error> {
-    let filters = [("type", vec!["container"]), ("container", vec![id]), ("event", vec!["die", "stop", "kill"])];
+    let filters =
+        [("type", vec!["container"]), ("container", vec![id]), ("event", vec!["start", "die", "stop", "kill"])];
     let filters = filters.into_iter().collect();
     let options = EventsOptionsBuilder::new().since("0").until(now).filters(&filters).build();
     let events: Vec<_> = docker.events(Some(options)).try_collect().await?;
@@ -254,7 +260,9 @@ pub(super) async fn exit_events(docker: &Docker, id: &str, now: &str) -> Result<
         }
         action => Some(action),
     });
-    Ok(actions.collect())
+    let mut actions = Vec::from_iter(actions);
+    let last_start = actions.iter().rposition(|action| action == "start");
+    Ok(actions.split_off(last_start.map_or(0, |at| at + 1)))
 }
 
 #[cfg(test)]
@@ -286,6 +294,9 @@ mod tests {
                 id: "abc".into(),
                 name: "web.1.x".into(),
                 labels: [("a".to_owned(), "b".to_owned())].into(),
+                networks: Default::default(),
+                is_dead: false,
+                started_at: model::Timestamp::default(),
                 phase: ContainerPhase::Exited,
                 pid: 0,
                 exposed_port: None,

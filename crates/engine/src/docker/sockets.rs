@@ -1,12 +1,14 @@
-//! Reads a container's sockets from the `/proc` entries of its main process.
+//! Reads a container's sockets from the network namespace of its main process.
 #![allow(clippy::disallowed_methods)] // `/proc` is kernel state, not files on disk
+
+mod diag;
 
 use crate::{ContainerState, Sockets};
 use compact::Collect;
 use model::Listeners;
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::BufRead;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
@@ -34,19 +36,15 @@ pub(super) async fn listeners(container: &ContainerState) -> Option<Listeners> {
     let process = Path::new("/proc").join(container.pid.to_string());
     let mut listeners = Listeners { exposed_port: container.exposed_port, ..Listeners::default() };
     let read = move || {
-        let open = |name: &str| fs::File::open(process.join("net").join(name)).map(BufReader::new).ok();
-        add_listeners(&mut listeners, open("tcp")?);
-        // A kernel without IPv6 has no `tcp6` table.
-        open("tcp6").into_iter().for_each(|list| add_listeners(&mut listeners, list));
-        has_own_network(&process)?.then_some(listeners)
+        has_own_network(&process)?.then_some(())?;
+        add_listeners(&mut listeners, diag::tcp_listeners(&process)?);
+        Some(listeners)
     };
     seams::spawn_blocking(read).await.ok()?
 }
 
-/// Adds the listening ports of a socket table such as `/proc/net/tcp`. Reads only the start of the table: the kernel
-/// lists listening sockets before connections, of which there may be many.
-fn add_listeners(listeners: &mut Listeners, list: impl BufRead) {
-    for ((address, port), _) in listening(list).filter(|((address, _), _)| *address != IpAddr::from(ENGINE_DNS)) {
+fn add_listeners(listeners: &mut Listeners, found: Vec<(IpAddr, u16)>) {
+    for (address, port) in found.into_iter().filter(|(address, _)| *address != IpAddr::from(ENGINE_DNS)) {
         let ports = if address.is_loopback() { &mut listeners.loopback_ports } else { &mut listeners.ports };
         ports.insert(port);
     }
@@ -79,10 +77,11 @@ fn read_sockets(process: &Path) -> Option<Sockets> {
         return None;
     }
     let list = |name: &str| fs::read_to_string(process.join("net").join::<PathBuf>(name.into())).unwrap_or_default();
-    let tcp = ["tcp", "tcp6"].map(list);
-    let listens = tcp.iter().any(|table| has_open(table, TCP_LISTEN))
-        || ["udp", "udp6"].iter().any(|name| has_open(&list(name), UDP_UNCONNECTED));
-    Some(Sockets { listens, accepted: accepted(&list("snmp"))?, clients: clients(&tcp.concat()) })
+    let has_tcp_port = diag::tcp_listeners(process)?.iter().any(|(address, _)| !address.is_loopback());
+    let listens = has_tcp_port || ["udp", "udp6"].iter().any(|name| has_open(&list(name), UDP_UNCONNECTED));
+    // The TCP tables are expensive, and a container that is still starting has no clients.
+    let clients = if has_tcp_port { clients(&["tcp", "tcp6"].map(list).concat()) } else { BTreeSet::new() };
+    Some(Sockets { listens, accepted: accepted(&list("snmp"))?, clients })
 }
 
 /// Returns the IPv4 peers of the open connections to listening ports in the TCP socket tables `list`.
@@ -184,7 +183,7 @@ mod tests {
             line([10, 0, 0, 2], 50000, "01"),
         ];
         let mut listeners = Listeners::default();
-        add_listeners(&mut listeners, list.concat().as_bytes());
+        add_listeners(&mut listeners, listening(list.concat().as_bytes()).map(|(local, _)| local).collect());
         assert_eq!((listeners.ports, listeners.loopback_ports), ([3000].into(), [9000].into()));
         for (exposed, expected) in
             [("3000/tcp 53/udp", Some(3000)), ("3000", Some(3000)), ("1/tcp 2/tcp", None), ("", None)]

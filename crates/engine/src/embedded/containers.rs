@@ -143,6 +143,15 @@ impl Containers {
         Ok(())
     }
 
+    pub(crate) fn rename(&mut self, id: &str, name: &str) -> Result<(), EngineError> {
+        if let Some(other) = self.find(name) {
+            return Err(EngineError::Conflict(format!("the name {name} is already in use by container {other}")));
+        }
+        let record = self.find(id).and_then(|id| self.by_id.get_mut(&id)).ok_or_else(|| no_such_container(id))?;
+        (record.state.name, record.new.name) = (name.to_owned(), name.to_owned());
+        Ok(())
+    }
+
     /// Connects a container to a network, unless it is already connected.
     pub(crate) fn connect(&mut self, id: &str, to: &NetworkEndpoint) -> Result<(), EngineError> {
         let found = self.find(id);
@@ -243,7 +252,8 @@ impl Containers {
     }
 
     pub(crate) fn has_exit_event(&self, id: &str) -> bool {
-        self.events.iter().any(|(_, container, action)| container.id == id && action == "die")
+        let own = self.events.iter().rev().filter(|(_, container, _)| container.id == id);
+        own.take_while(|(.., action)| action != "start").any(|(.., action)| action == "die")
     }
 
     pub(crate) fn set_health(&mut self, id: &str, health: Health) -> bool {
@@ -262,7 +272,9 @@ impl Containers {
     }
 
     pub(crate) fn get(&self, id: &str, _now: Duration) -> Option<ContainerState> {
-        self.by_id.get(&self.find(id)?).map(|r| r.state.clone())
+        let record = self.by_id.get(&self.find(id)?)?;
+        let networks = record.new.networks.iter().map(|endpoint| endpoint.network.clone()).collect();
+        Some(ContainerState { networks, ..record.state.clone() })
     }
 
     /// Returns all containers, sorted by name.
@@ -378,6 +390,7 @@ impl ContainerRecord {
     fn start(&mut self, now: Duration, pid: i64, ports: Vec<PortStatus>) {
         self.state.phase = ContainerPhase::Running;
         self.state.pid = pid;
+        self.state.started_at = model::Timestamp::from_unix(now);
         self.state.exit_code = None;
         self.state.ports = ports;
         self.exit_due = self.behavior.exits.map(|(after, code)| (now + after, code));

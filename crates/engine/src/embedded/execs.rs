@@ -21,8 +21,7 @@ use super::{EmbeddedEngine, Inner, State};
 use crate::embedded::faults::EngineCall;
 use crate::exec::EXEC_CHUNK_BYTES;
 use crate::{
-    Archive, ContainerPhase, CopyScope, EngineError, ExecIo, ExecStart, ExecState, Execs, ExtractOptions, NewExec,
-    TerminalSize,
+    Archive, ContainerPhase, EngineError, ExecIo, ExecStart, ExecState, Execs, ExtractOptions, NewExec, TerminalSize,
 };
 use async_trait::async_trait;
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -321,18 +320,17 @@ impl Execs for EmbeddedEngine {
 }
 
 impl EmbeddedEngine {
-    /// See [`crate::Engine::copy_changed_files`]. Every mount counts as a single file that has not changed.
-    pub(super) async fn copy_files(&self, from: &str, to: &str, scope: CopyScope) -> Result<(), EngineError> {
+    /// See [`crate::Engine::copy_companions`]. Every mount counts as a single file that has not changed.
+    pub(super) async fn copy_files(&self, from: &str, to: &str) -> Result<(), EngineError> {
         self.call(EngineCall::Exec, LATENCY, |s, now| {
             let spec = |id: &str| s.containers.created(id).map(|c| c.spec.clone()).ok_or_else(|| no_such_container(id));
-            let (old, new) = (spec(from)?, spec(to)?);
+            let (_, new) = (spec(from)?, spec(to)?);
             let phase = |id: &str| s.containers.get(id, now).map(|found| found.phase);
             if (phase(from), phase(to)) != (Some(ContainerPhase::Exited), Some(ContainerPhase::Created)) {
                 return Ok(());
             }
             let is_selected = |path: &std::path::Path| {
-                scope == CopyScope::All && old.image == new.image
-                    || new.mounts.iter().any(|mount| crate::changed_files::is_companion(path, mount.target.as_ref()))
+                new.mounts.iter().any(|mount| crate::companions::is_companion(path, mount.target.as_ref()))
             };
             let files = files_of(s, from, now)?.clone();
             files_of(s, to, now)?.add_from(files, is_selected);

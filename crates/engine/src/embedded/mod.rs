@@ -330,8 +330,12 @@ impl Engine for EmbeddedEngine {
         Ok(is_rejected.then(|| "bind source path does not exist".to_owned()).or(missing))
     }
 
-    async fn copy_changed_files(&self, from: &str, to: &str, scope: crate::CopyScope) -> Result<(), EngineError> {
-        self.copy_files(from, to, scope).await
+    async fn copy_companions(&self, from: &str, to: &str) -> Result<(), EngineError> {
+        self.copy_files(from, to).await
+    }
+
+    async fn rename(&self, id: &str, name: &str) -> Result<(), EngineError> {
+        self.call(EngineCall::Create, Duration::from_millis(2), |s, _| s.containers.rename(id, name)).await
     }
 
     async fn start(&self, id: &str) -> Result<(), EngineError> {

@@ -133,6 +133,7 @@ impl Scope<'_> {
             host_access,
         } = container;
         check_reserved_labels("container", labels)?;
+        labels.get(labels::CONTAINER_NAME).map_or(Ok(()), |name| self.check_container_name(name))?;
         sysctls.keys().try_for_each(|name| hardening::check_sysctl(name))?;
         cap_add.iter().try_for_each(|name| hardening::check_capability(name))?;
         ulimits.iter().try_for_each(hardening::check_ulimit)?;
@@ -157,6 +158,25 @@ impl Scope<'_> {
             }
             None => Ok(()),
         }
+    }
+
+    /// A node's container names are shared, and an administrator's `docker exec NAME` must not enter another user's container.
+    fn check_container_name(&self, name: &str) -> Result<(), Denial> {
+        let has_name = |spec: &ServiceSpec| {
+            let is_own = spec.labels.get(model::STACK_LABEL).is_some_and(|stack| self.has_stack(stack));
+            is_own
+                && spec
+                    .task
+                    .container()
+                    .and_then(|own| own.labels.get(labels::CONTAINER_NAME))
+                    .is_some_and(|own| own == name)
+        };
+        let was_given =
+            || self.state.services().any(|own| has_name(&own.spec) || own.previous_spec.iter().any(has_name));
+        if self.owns_name(name, '-') || self.owns_name(name, '_') || was_given() {
+            return Ok(());
+        }
+        Err(Denial::needs_admin(format!("name a container {name:.100}")).or("start the name with that of your stack"))
     }
 
     fn check_mount(&self, service: &ServiceName, mount: &Mount) -> Result<(), Denial> {

@@ -92,7 +92,16 @@ impl VipRules {
         self.host = host;
     }
 
-    /// Returns true if the rules need the kernel's `socket` and `fib` expressions.
+    /// Drops the optional rule that asks most of the kernel. Returns false if there is none left.
+    pub(crate) fn drop_optional_rule(&mut self) -> bool {
+        match &mut self.host {
+            Some(host) if host.forwards_udp => host.forwards_udp = false,
+            host => return host.take().is_some(),
+        }
+        true
+    }
+
+    #[cfg(test)]
     pub(crate) fn has_host_address(&self) -> bool {
         self.host.is_some()
     }

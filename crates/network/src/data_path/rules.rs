@@ -21,7 +21,7 @@ fn host_address(state: &DriverState, sandbox: &str) -> Option<HostAddress> {
     let overlays = endpoints().filter(|endpoint| state.networks.get(&endpoint.network).is_some_and(|n| !n.ingress));
     let addresses = overlays.filter_map(|endpoint| Some(endpoint.ingress_container()?.address));
     let (own, others): (Vec<_>, Vec<_>) = addresses.partition(|other| *other == address);
-    (!own.is_empty()).then_some(HostAddress { address, others: others.into_iter().collect() })
+    (!own.is_empty()).then_some(HostAddress { address, others: others.into_iter().collect(), forwards_udp: true })
 }
 
 impl DataPath {

@@ -25,9 +25,7 @@ pub use ingress_net::IngressNet;
 pub(crate) use shared_sockets::ProcessSockets;
 pub use test_client::{TestClient, TestSocket};
 
-use crate::balance::{
-    AntiSpoofRules, HostAddress, HostRules, MESH_LINK, Namespace, NamespaceError, RuleManager, Rules, VipRules,
-};
+use crate::balance::{AntiSpoofRules, HostRules, MESH_LINK, Namespace, NamespaceError, RuleManager, Rules, VipRules};
 use crate::fabric::{DNS_PORT, DnsSockets, Fabric, FabricError, PortBinding, Uplink};
 use crate::ingress::{Ingress, IngressChange};
 use crate::namespace::{inside, on_thread, open};
@@ -47,8 +45,8 @@ use seams::{Net, Tasks};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -83,8 +81,8 @@ pub struct LinuxFabric {
     tasks: Tasks,
     /// The manager of each container's VIP rules, by sandbox path.
     vip_rules: Mutex<BTreeMap<String, SharedRuleManager<VipRules>>>,
-    /// The result of [`has_socket_lookups`], once a container has needed it.
-    has_socket_lookups: tokio::sync::OnceCell<bool>,
+    /// The number of a container's optional rules that the kernel is known to reject.
+    rejected_rules: AtomicUsize,
     published: Arc<HostRuleManager>,
     /// The task that restores the host's tables. It starts with the first wait for an external change, and also runs
     /// between the waits.
@@ -109,22 +107,38 @@ fn rule_manager<R: Rules>(namespace: impl Into<PathBuf>) -> SharedRuleManager<R>
     Arc::new(tokio::sync::Mutex::new(RuleManager::new(Namespace::at(namespace))))
 }
 
-/// Returns false if the kernel rejects the rules for a host name's address, as it does without `nft_socket`. They would
-/// otherwise take a container's other rules with them.
-async fn has_socket_lookups() -> bool {
-    let Ok(empty) = namespace::anonymous().await else { return true };
-    let mut rules = VipRules::default();
-    rules.set_host_address(Some(HostAddress { address: UNASSIGNED_V4, others: [].into() }));
-    let loaded = Namespace::at(format!("/proc/self/fd/{}", empty.as_raw_fd())).nft(&rules.full_script()).await;
-    let Err(error @ (NamespaceError::RulesRejected { .. } | NamespaceError::NftablesUnsupported(_))) = loaded else {
-        return true;
-    };
-    tracing::warn!(
-        %error,
-        "published ports and routes cannot reach a server that listens only on its container's host name; let it \
-         listen on 0.0.0.0, or install the kernel modules nft_socket and nft_fib_ipv4 and restart this node"
-    );
-    false
+/// Applies a container's rules. The optional ones must not take the others with them, so they are dropped one by one
+/// while the kernel rejects the script. `rejected` counts those that later containers need not try.
+async fn apply_without_rejected(
+    manager: &mut RuleManager<VipRules>,
+    mut rules: VipRules,
+    rejected: &AtomicUsize,
+) -> Result<usize, NamespaceError> {
+    let mut dropped = (0..rejected.load(Ordering::Relaxed)).filter(|_| rules.drop_optional_rule()).count();
+    let mut reason = None;
+    loop {
+        match manager.apply(rules.clone()).await {
+            Err(error @ (NamespaceError::RulesRejected { .. } | NamespaceError::NftablesUnsupported(_)))
+                if rules.drop_optional_rule() =>
+            {
+                (dropped, reason) = (dropped + 1, Some(error));
+            }
+            result => {
+                if let Some(error) =
+                    reason.filter(|_| result.is_ok() && rejected.fetch_max(dropped, Ordering::Relaxed) < dropped)
+                {
+                    let traffic = if dropped == 1 { "UDP ports" } else { "ports and routes" };
+                    tracing::warn!(
+                        %error,
+                        "published {traffic} cannot reach a server that listens only on its container's host name; let \
+                         it listen on 0.0.0.0. The rules need the kernel modules nft_socket and nft_fib_ipv4, and for \
+                         UDP an engine without userns-remap"
+                    );
+                }
+                return result;
+            }
+        }
+    }
 }
 
 /// Finds the uplink from the routing table if no interface has the data path address. This happens if the address
@@ -155,7 +169,7 @@ impl LinuxFabric {
             namespaces: Namespaces::new(name),
             tunnels: Tunnels::new(EncryptedTunnels::new(&seams::real::env())),
             vip_rules: Mutex::default(),
-            has_socket_lookups: tokio::sync::OnceCell::new(),
+            rejected_rules: AtomicUsize::new(0),
             published: Arc::new(HostRuleManager::new()),
             table_keeper: OnceLock::new(),
             ipv6_relay: tokio::sync::Mutex::new(Ipv6Relay::new(tasks.clone())),
@@ -338,13 +352,10 @@ impl Fabric for LinuxFabric {
         let manager =
             Arc::clone(self.vip_rules.lock().entry(sandbox.to_owned()).or_insert_with(|| rule_manager(sandbox)));
         let mut manager = manager.lock().await;
-        let mut rules = rules();
-        if rules.has_host_address() && !*self.has_socket_lookups.get_or_init(has_socket_lookups).await {
-            rules.set_host_address(None);
-        }
+        let rules = rules();
         let is_last = rules == VipRules::default();
         let is_first = manager.applied().is_none();
-        let result = manager.apply(rules).await;
+        let result = apply_without_rejected(&mut manager, rules, &self.rejected_rules).await;
         if is_first
             && !is_last
             && result.is_ok()

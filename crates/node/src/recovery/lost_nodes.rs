@@ -314,7 +314,7 @@ fn stop_services(state: &Snapshot, recovery: &mut Recovery) -> Result<Transactio
             None => recovery.stopped_services.insert(service.spec.name.clone()),
         };
     }
-    stop::stop(&running, None, recovery.started_at)
+    stop::stop(&running, None, None, recovery.started_at)
 }
 
 #[cfg(test)]

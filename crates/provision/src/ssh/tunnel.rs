@@ -7,6 +7,7 @@ use super::error::{SshError, last_line};
 use super::process::{CONNECT_TIMEOUT, EarlyExit, SshProcess, read_tail};
 use super::relay::{EXIT_DENIED, EXIT_NO_LEADER, EXIT_UNAVAILABLE};
 use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use h2::client::{Connection, SendRequest};
 use seams::{BoxStream, Stream, Tasks};
 use std::collections::VecDeque;
@@ -15,6 +16,8 @@ use tokio::sync::Mutex;
 
 /// The SSH connect timeout that applies when there is another manager to fall back to.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a manager has for a login before the next one is tried at the same time.
+const HEAD_START: Duration = Duration::from_millis(700);
 /// The shell's exit code for a program that does not exist.
 const EXIT_NOT_FOUND: i32 = 127;
 
@@ -101,7 +104,13 @@ impl Tunnel {
         let (mut destination, mut is_retry) = (&self.first, false);
         loop {
             let is_strict = !is_retry && !remaining.is_empty();
-            let DialError { error, is_degraded } = match self.dial(destination, is_strict).await {
+            let others = Vec::from_iter(remaining.iter().filter(|(_, is_retry)| !is_retry).map(|(other, _)| *other));
+            let dialed = tokio::select! {
+                biased;
+                dialed = self.dial(destination, is_strict, &[]) => dialed,
+                link = self.overtake(destination, &others) => Ok(link),
+            };
+            let DialError { error, is_degraded } = match dialed {
                 Ok(link) => return Ok(link),
                 Err(failure) => failure,
             };
@@ -114,8 +123,28 @@ impl Tunnel {
         }
     }
 
-    /// Logs in. If `is_strict`, the host must respond quickly, and its daemon must be a manager with a leader.
-    async fn dial(&self, destination: &Destination, is_strict: bool) -> Result<Link, DialError> {
+    /// Returns the first of the `others` that answers, so that no command waits for the timeout of a dead manager. These
+    /// logins ask no questions, because the one to `slow` may be doing that. If they all fail, this never returns.
+    async fn overtake(&self, slow: &Destination, others: &[&Destination]) -> Link {
+        let mut attempts = FuturesUnordered::new();
+        for (&other, turn) in others.iter().zip(1_u32..) {
+            attempts.push(async move {
+                tokio::time::sleep(HEAD_START * turn).await;
+                self.dial(other, true, &["BatchMode=yes"]).await
+            });
+        }
+        while let Some(dialed) = attempts.next().await {
+            if let Ok(link) = dialed {
+                (self.warn)(&format!("WARNING: {slow} has not answered yet. Using {}.", self.destination()));
+                return link;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Logs in with these further `ssh` options. If `is_strict`, the host must respond quickly, and its daemon must be a
+    /// manager with a leader.
+    async fn dial(&self, destination: &Destination, is_strict: bool, options: &[&str]) -> Result<Link, DialError> {
         let timeout = if is_strict { FAILOVER_TIMEOUT } else { CONNECT_TIMEOUT };
         let (timeout, host) =
             (format!("ConnectTimeout={}", timeout.as_secs()), format!("unix://{}", destination.socket()));
@@ -124,11 +153,11 @@ impl Tunnel {
         words.extend(self.swarm_id.iter().flat_map(|id| ["--swarm-id", id]));
         // This `ssh` process is killed when the CLI exits. `ControlMaster=no` keeps the user's other SSH sessions from
         // sharing its connection and being closed with it.
-        let mut process = SshProcess::spawn(destination, &[&timeout, "ControlMaster=no"], &words)?;
+        let mut process = SshProcess::spawn(destination, &[&[&timeout, "ControlMaster=no"], options].concat(), &words)?;
         let mut ready = process.wait_ready(self.warn).await;
         if ready.as_ref().is_err_and(|exit| exit.code == Some(EXIT_DENIED.into())) {
             // `ssh` may have reused a login from before the user was added to the socket's group. Force a new login.
-            process = SshProcess::spawn(destination, &[&timeout, "ControlPath=none"], &words)?;
+            process = SshProcess::spawn(destination, &[&[&timeout, "ControlPath=none"], options].concat(), &words)?;
             ready = process.wait_ready(self.warn).await;
         }
         ready.map_err(|exit| DialError { error: explain(destination, &exit), is_degraded: is_degraded(&exit) })?;

@@ -33,6 +33,7 @@ use crate::file_source::Variables;
 use crate::secret_use::build_only_secrets;
 use crate::{Diagnostic, Dialect, FileSource, LoadedProject, Location, ProjectDirectory};
 use compact::Collect;
+use docker_api::Data;
 use docker_api::{NetworkCreate, SecretOrConfigSpec, ServiceSpec};
 use reader::{Field, Report};
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,6 +73,8 @@ pub struct Stack {
     pub problems: Vec<Diagnostic>,
     /// For each volume that replaces such mounts, the directories in which a node may already have its data.
     pub directories: BTreeMap<String, Vec<String>>,
+    /// The archives that exceed a config, by the name of the config that links to each.
+    pub archives: BTreeMap<String, LargeArchive>,
 }
 
 /// The source of a relative mount.
@@ -111,10 +114,21 @@ pub struct StackService {
     pub build: Option<ImageBuild>,
     /// Whether it has no `image`, and its `build` section is ignored. The swarm must already have its image.
     pub is_unbuilt: bool,
+    /// Whether it has both `build` and `image`, and `docker compose up` would try to pull that image first.
+    pub is_published: bool,
     /// When its image is pulled.
     pub pull_policy: PullPolicy,
     /// The ports with `mode: ingress`, each by its published number, or else by its target.
     pub ingress_ports: Vec<u16>,
+}
+
+/// The files of a relative mount that travel as a pushed image.
+#[derive(Debug, Clone, PartialEq)]
+pub struct LargeArchive {
+    /// The name of the image.
+    pub image: String,
+    /// The tar archive.
+    pub data: Data,
 }
 
 /// The condition that a dependency must meet.

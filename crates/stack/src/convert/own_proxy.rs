@@ -5,24 +5,16 @@ use super::reader::Field;
 use super::{StackService, ports};
 use compact::Collect;
 use docker_api::{ContainerSpec, PortConfig};
-use std::collections::BTreeSet;
 
 /// The number of exposed ports that a label lists. A proxy uses only the lowest.
 const MAX_EXPOSED: usize = 64;
-/// The variables with which acme-companion finds a container by its name, each with the label that it also accepts.
-const NAME_VARIABLES: [(&str, &str); 2] = [
-    ("NGINX_PROXY_CONTAINER", "com.github.nginx-proxy.nginx"),
-    ("NGINX_DOCKER_GEN_CONTAINER", "com.github.nginx-proxy.docker-gen"),
-];
 
-/// Adds the labels that a proxy needs, and reports what cannot work. `entries` holds the services' definitions, in the
+/// Adds the labels that a proxy needs, and notes those that no proxy reads. `entries` holds the services' definitions, in the
 /// order of `all`.
 pub(super) fn prepare(all: &mut [StackService], entries: &[(&str, Field<'_>)]) {
     let has_proxy = all.iter().flat_map(|service| &service.spec.task_template.container_spec).any(has_socket);
-    let names = entries.iter().filter_map(|(_, field)| field.child("container_name")?.scalar()).collect_set();
     for (StackService { spec, .. }, (_, field)) in all.iter_mut().zip(entries) {
         let Some(container) = &mut spec.task_template.container_spec else { continue };
-        check_container_names(container, field, &names);
         let is_traefik = |label: &&String| label.starts_with("traefik.");
         let traefik_label = container.labels.keys().find(is_traefik);
         if let Some(label) = traefik_label.filter(|_| !has_proxy && !spec.labels.keys().any(|own| is_traefik(&own))) {
@@ -48,29 +40,6 @@ fn has_socket(container: &ContainerSpec) -> bool {
 
 fn variable<'a>(container: &'a ContainerSpec, name: &str) -> Option<&'a str> {
     container.env.iter().find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
-}
-
-/// Reports the settings that address a container of the project by its `container_name`.
-fn check_container_names(container: &ContainerSpec, field: &Field<'_>, names: &BTreeSet<String>) {
-    for (key, label) in NAME_VARIABLES {
-        if let Some(name) = variable(container, key).filter(|name| names.contains(*name)) {
-            field.error(format_args!(
-                "`{key}` names the container `{name}`, but the swarm names containers itself: remove the variable, \
-                 and add `{label}` to the `labels` of that service"
-            ));
-        }
-    }
-    for pair in container.command.windows(2).chain(container.args.windows(2)) {
-        if let [flag, name] = pair
-            && ["-notify-sighup", "-notify-container"].contains(&flag.as_str())
-            && names.contains(name)
-        {
-            field.error(format_args!(
-                "`{flag}` names the container `{name}`, but the swarm names containers itself: use \
-                 `-notify-filter label=com.docker.compose.service=SERVICE`"
-            ));
-        }
-    }
 }
 
 /// Lists the ports in `expose` and the targets of the published ports, as in `53/udp,80/tcp`.

@@ -50,6 +50,9 @@ pub(super) fn service(
     if is_compose && name.contains('.') {
         container.labels.insert(model::ComposeMember::SERVICE_LABEL.to_owned(), name.to_owned());
     }
+    let chosen_name = field.child("container_name").and_then(|name| name.scalar()).filter(|_| is_compose);
+    container.labels.extend(chosen_name.map(|name| (labels::CONTAINER_NAME.to_owned(), name)));
+    let always_builds = field.child("pull_policy").and_then(|policy| policy.scalar()).is_some_and(|own| own == "build");
     let has_image = !container.image.is_empty();
     let build = service.take("build").and_then(|field| {
         if !has_image {
@@ -105,7 +108,10 @@ pub(super) fn service(
         let moved = container.labels.extract_if(.., |label, _| is_for_service(label) && !labels.contains_key(label));
         labels.append(&mut moved.collect_map());
     }
-    let is_route = |label: &&String| label.starts_with("traefik.") && !is_compose || label.starts_with(labels::PREFIX);
+    let is_route = |label: &&String| {
+        label.starts_with("traefik.") && !is_compose
+            || label.starts_with(labels::PREFIX) && *label != labels::CONTAINER_NAME
+    };
     let misplaced_route = container.labels.keys().find(is_route).filter(|_| !labels.keys().any(|own| is_route(&own)));
     // Traefik and Swarmlite labels belong in `deploy.labels`, not on the container. Warn if the container has such
     // labels and `deploy.labels` has none. The check is stricter for backup and volume labels, because data is at risk:
@@ -147,7 +153,15 @@ pub(super) fn service(
         field.error(error);
     }
     spec.store_host_ips();
-    StackService { spec, is_unbuilt: !has_image && build.is_none(), build, pull_policy, ingress_ports, ..dependent }
+    StackService {
+        spec,
+        is_unbuilt: !has_image && build.is_none(),
+        is_published: has_image && build.is_some() && !always_builds,
+        build,
+        pull_policy,
+        ingress_ports,
+        ..dependent
+    }
 }
 
 /// Converts `privileged`, `devices` and `shm_size` to Swarmlite labels, because Docker's service spec has no fields for
@@ -225,7 +239,7 @@ fn legacy_resources(service: &mut Section<'_>, is_compose: bool) -> LegacyResour
     }
 }
 
-/// Converts a service's networks. `container_name` becomes an alias, because the swarm names containers itself.
+/// Converts a service's networks. `container_name` becomes an alias, because a container's name resolves only on its node.
 fn attachments(
     definition: (&str, &Field<'_>),
     service: &mut Section<'_>,

@@ -29,6 +29,7 @@ fn add_probe_results(state: &mut RouteDnsState) {
 fn add_stop_and_command(service: &mut Service) {
     let (at, start, of) = (Timestamp(97), Some(StartOrder::AfterDependencies), service.spec.name.clone());
     service.progress.stop = Some(Box::new(ServiceStop {
+        timeout: None,
         cause: model::StopCause::User,
         at,
         spec_version: 2,
@@ -36,8 +37,14 @@ fn add_stop_and_command(service: &mut Service) {
         start,
     }));
     service.progress.resumed_at = Some(at);
-    service.progress.one_off =
-        Some(Box::new(OneOffJob { of, is_attached: true, expires_at: at, is_overdue: true, task: ONE_OFF }));
+    service.progress.one_off = Some(Box::new(OneOffJob {
+        of,
+        is_attached: true,
+        expires_at: at,
+        is_overdue: true,
+        is_detached: false,
+        task: ONE_OFF,
+    }));
     let container = Arc::make_mut(&mut service.spec.task).container_mut().expect("the sample has a container");
     let (path, mode) = ("/etc/app".parse().unwrap(), FileMode::try_from(0o755).unwrap());
     container.configs.push(ConfigReference {

@@ -11,6 +11,7 @@ pub(crate) mod maintenance;
 pub(crate) mod mounts;
 pub(crate) mod points;
 pub(crate) mod release_checks;
+pub(crate) mod restarts;
 pub(crate) mod rollouts;
 pub(crate) mod stated;
 pub(crate) mod takeovers;

@@ -84,7 +84,7 @@ impl Machine {
 
     /// Returns the manager's record of a container's task.
     pub(super) fn task_of(&self, container: &ContainerState) -> Option<Arc<model::Task>> {
-        self.state()?.tasks().find(|task| task.id.as_str() == container.labels[TASK_LABEL]).cloned()
+        self.state()?.task(&crate::layer3::checker::task_of(container)?).cloned()
     }
 
     /// Notes a new leadership, and traces what has changed.

@@ -4,6 +4,7 @@ mod differences;
 mod durability;
 mod keys;
 mod oracle;
+mod script;
 mod steps;
 mod takeover;
 mod wordpress;

@@ -53,8 +53,13 @@ pub(super) fn entries(text: &str) -> impl Iterator<Item = &str> {
 impl Steps {
     /// Starts the host for the script in `tests/compose/DIRECTORY`.
     pub(super) async fn start(cluster: &Cluster, directory: &str) -> Outcome<Self> {
+        Self::start_with(cluster, directory, &[]).await
+    }
+
+    /// Also passes arguments to the host's `dockerd`.
+    pub(super) async fn start_with(cluster: &Cluster, directory: &str, engine_args: &[String]) -> Outcome<Self> {
         let plugins = std::env::var(ENV_PLUGINS).map_err(|_| "no buildx: run `cargo xtask test compose` as root")?;
-        let mut laptop = Laptop::start(cluster, &[]).await?;
+        let mut laptop = Laptop::start(cluster, engine_args).await?;
         laptop.timeout = STEP_TIMEOUT;
         laptop.copy(&Path::new(&plugins).join("docker-buildx"), ".docker/cli-plugins/docker-buildx")?;
         laptop.copy(&compose_binary()?, ".docker/cli-plugins/docker-compose")?;

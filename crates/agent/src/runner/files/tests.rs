@@ -104,7 +104,7 @@ fn files_are_complete_pending_or_deleted() {
 }
 
 #[test]
-fn only_changed_files_signal_and_each_signal_once() {
+fn only_companions_signal_and_each_signal_once() {
     let names = |before: &[(u64, Option<&str>)], now: &[(u64, Option<&str>)]| {
         let before = version_note(&directive_with(before, &[], true).task);
         let signals = signals(&before, &directive_with(now, &[], true).task);

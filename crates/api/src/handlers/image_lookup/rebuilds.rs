@@ -17,39 +17,46 @@ const SERVICE_LABEL: &str = "com.docker.swarm.service.id";
 
 /// Sets `rebuilt_for` or `is_rebuild_unknown` for each unresolved tag that one of the services uses.
 pub(super) async fn detect(api: &Api, services: &[&Service], images: &mut [ResolvedImage]) {
-    let users = |image: &ResolvedImage| -> Vec<String> {
+    let users = |image: &ResolvedImage| -> Vec<&Service> {
         let tag = familiar_name(&image.name);
         let users = services.iter().filter(|service| familiar_name(service.spec.task.image_reference()) == tag);
-        users.map(|service| service.id.to_string()).collect()
+        users.copied().collect()
     };
     let is_tag = |name: ImageReference<'_>| name.is_valid() && !name.is_pinned();
     let tags = images.iter_mut().filter(|image| image.digest.is_empty() && is_tag(ImageReference::new(&image.name)));
-    let used: Vec<(Vec<String>, &mut ResolvedImage)> =
+    let used: Vec<(Vec<&Service>, &mut ResolvedImage)> =
         tags.map(|image| (users(image), image)).filter(|(users, _)| !users.is_empty()).collect();
     if used.is_empty() {
         return;
     }
     let (deadline, filters) = (Instant::now() + CHECK_TIMEOUT, json!({ "label": [SERVICE_LABEL] }).to_string());
-    let path = format!("/containers/json?filters={}", utf8_percent_encode(&filters, NON_ALPHANUMERIC));
+    let path = format!("/containers/json?all=1&filters={}", utf8_percent_encode(&filters, NON_ALPHANUMERIC));
     let (containers, mut has_timed_out) = match fetch(api, &path, deadline).await {
         Ok(Some(Value::Array(containers))) => (containers, false),
         Ok(_) => return,
         Err(_elapsed) => (Vec::new(), true),
-    };
-    let containers_of = |service: &str| -> Vec<Value> {
-        containers.iter().filter(|container| container["Labels"][SERVICE_LABEL] == service).cloned().collect()
     };
     for (mut users, image) in used {
         if !has_timed_out {
             let current = fetch(api, &format!("/images/{}/json?manifests=1", image.name), deadline).await;
             has_timed_out = current.is_err();
             if let Ok(Some(current)) = current {
-                users.retain(|service| is_earlier_build(&current, &containers_of(service)));
-                image.rebuilt_for = users;
+                users.retain(|service| is_earlier_build(&current, &in_use(service, &containers)));
+                image.rebuilt_for = users.iter().map(|service| service.id.to_string()).collect();
             }
         }
         image.is_rebuild_unknown = has_timed_out;
     }
+}
+
+/// Returns the service's running containers, or else the newest one, which its next task would resume.
+fn in_use(service: &Service, containers: &[Value]) -> Vec<Value> {
+    let own = containers.iter().filter(|container| container["Labels"][SERVICE_LABEL] == service.id.as_str());
+    let (running, ended): (Vec<Value>, Vec<Value>) =
+        own.cloned().partition(|container| container["State"] == "running");
+    let resumes = running.is_empty() && service.progress.data.is_compose && !service.spec.mode.is_job();
+    // The engine lists the newest container first.
+    running.into_iter().chain(ended.into_iter().take(resumes.into())).collect()
 }
 
 /// Returns `None` if the engine responds with an error or is unreachable.

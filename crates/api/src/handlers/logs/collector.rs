@@ -275,7 +275,8 @@ impl LogCollector {
             return false;
         }
         if task.node_id.is_none() {
-            if !self.shared.options.follow && task.should_run() {
+            // Such a task has no lines. Docker's endpoints report it nevertheless.
+            if !self.shared.options.follow && task.should_run() && !self.shared.is_for_stack {
                 self.shared.absent.lock().insert(Absence::UnscheduledTask(task.id.clone()));
             }
             return false;

@@ -14,7 +14,7 @@ use compact::{Collect, Sort};
 use deploy::build::{checked_name, unnamed};
 use deploy::platform;
 use docker_api::DigestList;
-use images::{Compression, Digest, ImageConfig, Layer, Manifest, familiar_name};
+use images::{Compression, Digest, FilesImage, ImageConfig, Layer, Manifest, familiar_name};
 use model::Platform;
 use seams::RandExt as _;
 use serde_json::Value;
@@ -63,6 +63,20 @@ impl ExportedImage {
             files.extend(variant.layers.0.into_values().filter_map(|(_, file)| file));
         }
         ExportedImage { name: name.to_owned(), platforms, manifest: Manifest::combine(manifests), files }
+    }
+
+    /// Prepares the image that carries the files of a large relative mount.
+    pub(crate) fn of_archive(archive: &stack::LargeArchive) -> Result<ExportedImage, CliError> {
+        let prepare = || {
+            let (image, spool) = (FilesImage::new(archive.data.0.clone()), Spool::new()?);
+            Variant::assemble(spool.copy_from(image.config.as_slice())?, &KnownLayers::default(), |_| {
+                let mut layer = spool.writer();
+                image.write_layer(&mut layer)?;
+                layer.finish()
+            })
+        };
+        let variant = prepare().map_err(|error| cannot_prepare(&archive.image, &error))?;
+        Ok(ExportedImage::new(&archive.image, vec![variant]))
     }
 
     /// Returns the reference that pins this image.

@@ -21,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 const EXIT_POLL_ATTEMPTS: u32 = 20;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The read buffer size.
-const CHUNK_BYTES: usize = 16 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Arguments of `service exec`.
 #[derive(Args, Debug)]
@@ -32,7 +32,7 @@ pub(crate) struct ExecArgs {
     detach: bool,
     /// Set environment variables
     #[arg(short, long, value_name = "list", value_parser = opts::env)]
-    env: Vec<String>,
+    pub(crate) env: Vec<String>,
     /// Read in a file of environment variables
     #[arg(long, value_name = "list")]
     env_file: Vec<String>,
@@ -161,7 +161,7 @@ fn first_running(tasks: &[Task], selector: Option<&str>) -> Option<String> {
 }
 
 /// Returns the task's container if that runs, even if its health check has not passed yet.
-fn container_of(task: &Task) -> Option<&str> {
+pub(crate) fn container_of(task: &Task) -> Option<&str> {
     let container = task.status.container_status.as_ref()?;
     let has_process = task.status.state == "running" || task.status.state == "starting" && container.pid > 0;
     Some(container.container_id.as_str()).filter(|id| has_process && !id.is_empty())
@@ -244,13 +244,24 @@ async fn print_output(
             Ok(n) if tty && !confirms_end => write(tokio::io::stdout(), &chunk[..n]).await?,
             Ok(n) => decoder.feed(&chunk[..n]),
         }
-        while let Some(frame) = decoder.next_frame().map_err(|e| CliError::text(e.to_string()))? {
+        // Each write waits for a thread, so the frames of one read share a write.
+        let (mut output, mut end) = (Vec::new(), None);
+        while end.is_none()
+            && let Some(frame) = decoder.next_frame().map_err(|e| CliError::text(e.to_string()))?
+        {
             match frame.stream {
-                From::SystemErr if frame.data.is_empty() => return Ok(Ok(())),
-                From::SystemErr => return Ok(Err(String::from_utf8_lossy(&frame.data).trim_end().to_owned())),
-                From::Stderr => write(tokio::io::stderr(), &frame.data).await?,
-                From::Stdin | From::Stdout => write(tokio::io::stdout(), &frame.data).await?,
+                From::SystemErr if frame.data.is_empty() => end = Some(Ok(())),
+                From::SystemErr => end = Some(Err(String::from_utf8_lossy(&frame.data).trim_end().to_owned())),
+                From::Stderr => {
+                    write(tokio::io::stdout(), &std::mem::take(&mut output)).await?;
+                    write(tokio::io::stderr(), &frame.data).await?;
+                }
+                From::Stdin | From::Stdout => output.extend_from_slice(&frame.data),
             }
+        }
+        write(tokio::io::stdout(), &output).await?;
+        if let Some(end) = end {
+            return Ok(end);
         }
     }
 }

@@ -47,7 +47,7 @@ pub(crate) struct LogFlags {
     #[arg(long)]
     no_trunc: bool,
     /// Do not neatly format logs
-    #[arg(long)]
+    #[arg(long, alias = "no-log-prefix")]
     raw: bool,
     /// Show logs since timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" for 42 minutes)
     #[arg(long, value_name = "string", default_value = "", hide_default_value = true)]

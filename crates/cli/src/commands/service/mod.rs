@@ -13,6 +13,7 @@ mod flags;
 mod golden_tests;
 #[cfg(test)]
 mod host_ip_tests;
+pub(crate) mod lifecycle;
 mod list;
 pub(crate) mod logs;
 pub(crate) mod names;

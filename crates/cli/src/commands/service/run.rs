@@ -13,7 +13,6 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between two renewals of the lease. It must be well below the grace period after its expiry.
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the command waits for a suitable node.
@@ -31,17 +30,20 @@ const EXIT_TERMINATED: u8 = 143;
 #[derive(Args, Debug)]
 #[command(override_usage = "swarmlite service run [OPTIONS] SERVICE [COMMAND] [ARG...]")]
 pub(crate) struct RunArgs {
+    /// Start the command in the background, and print its container's ID
+    #[arg(short, long)]
+    pub(crate) detach: bool,
     /// Replace the entrypoint of the service or its image
     #[arg(long, value_name = "command")]
     entrypoint: Option<String>,
     /// Set environment variables
     #[arg(short, long, value_name = "list", value_parser = opts::env)]
-    env: Vec<String>,
+    pub(crate) env: Vec<String>,
     /// Send STDIN to the command
     #[arg(short, long)]
     interactive: bool,
     #[command(flatten)]
-    plan: PlanFlag,
+    pub(crate) plan: PlanFlag,
     /// Accepted as in `docker compose run`; the container is always removed
     #[arg(long = "rm", hide = true)]
     _remove: bool,
@@ -70,10 +72,15 @@ struct Job<'a> {
 
 /// Runs the command and exits with its exit code.
 pub(crate) async fn run(ctx: &Context, args: RunArgs) -> Result<(), CliError> {
+    run_as(ctx, args, RunRequest::default()).await
+}
+
+/// Like [`run`]. `defined` may have the service as its Compose file defines it.
+pub(crate) async fn run_as(ctx: &Context, args: RunArgs, defined: RunRequest) -> Result<(), CliError> {
     let Some((service, command)) = args.words.split_first() else {
         return Err(CliError::text("a service is required"));
     };
-    if args.tty && args.interactive && !terminal::stdin_is_terminal() {
+    if args.tty && args.interactive && !args.detach && !terminal::stdin_is_terminal() {
         return Err(CliError::text("the input device is not a TTY"));
     }
     let entrypoint = match args.entrypoint.as_deref() {
@@ -89,12 +96,17 @@ pub(crate) async fn run(ctx: &Context, args: RunArgs) -> Result<(), CliError> {
         user: args.user.unwrap_or_default(),
         working_dir: args.workdir.unwrap_or_default(),
         tty: args.tty,
-        open_stdin: args.interactive,
+        open_stdin: args.interactive && !args.detach,
         shared_volumes: args.shared_volumes,
+        detach: args.detach,
+        ..defined
     };
-    let found = names::find_service(ctx, service).await?;
-    let service = found.as_ref().map_or(service, |found| &found.spec.name);
-    let path = format!("/swarmlite/services/{}/run", escape(service));
+    let path = if request.service.is_some() {
+        "/swarmlite/runs".to_owned()
+    } else {
+        let found = names::find_service(ctx, service).await?;
+        format!("/swarmlite/services/{}/run", escape(found.as_ref().map_or(service, |found| &found.spec.name)))
+    };
     if args.plan.plan {
         return plan::post(ctx, &path, &[], &request, &[]).await;
     }
@@ -118,6 +130,9 @@ pub(crate) async fn run(ctx: &Context, args: RunArgs) -> Result<(), CliError> {
         result = &mut command => (result, false),
         error = job.keep_lease() => (Err(error), false),
     };
+    if request.detach && result.is_ok() {
+        return result;
+    }
     match ctx.client.delete(&format!("/services/{}", job.id), &[]).await {
         // Print what the command writes while it stops, unless the user interrupts again.
         Ok(()) if is_interrupted => tokio::select! {
@@ -170,10 +185,20 @@ impl Job<'_> {
         let placed = timeout(NODE_TIMEOUT, self.wait_for(|task| !task.node_id.is_empty())).await;
         placed
             .map_err(|_| CliError::text("no node could run the command; check `swarmlite node ls`, and try again"))??;
-        let ready = timeout(START_TIMEOUT, self.wait_for(|task| task.status.state == "ready")).await;
+        let awaited = if request.detach { "running" } else { "ready" };
+        let ready = timeout(START_TIMEOUT, self.wait_for(|task| task.status.state == awaited)).await;
         let late =
             |_| CliError::text(format!("the command did not start within {} minutes", START_TIMEOUT.as_secs() / 60));
         let task = ready.map_err(late)??;
+        // As with `docker run -d`, only a failure to start counts.
+        let container = task
+            .status
+            .container_status
+            .as_ref()
+            .filter(|own| own.pid != 0 || own.exit_code != 0 || outcome(&task).is_ok());
+        if let Some(container) = container.filter(|_| request.detach) {
+            return self.ctx.line(&container.container_id);
+        }
         if has_ended(&task) {
             return outcome(&task);
         }
@@ -208,6 +233,7 @@ impl Job<'_> {
     /// Returns the job's task once it is accepted or has ended. Prints the reasons for a wait.
     async fn wait_for(&self, accepts: impl Fn(&Task) -> bool) -> Result<Task, CliError> {
         let (filter, mut printed) = (opts::filters_query(&[("service".to_owned(), self.id.clone())]), String::new());
+        let since = tokio::time::Instant::now();
         loop {
             match self.ctx.client.get::<Vec<Task>>("/tasks", &filter).await.map(|mut tasks| tasks.pop()) {
                 Ok(Some(task)) if accepts(&task) || has_ended(&task) => return Ok(task),
@@ -220,7 +246,7 @@ impl Job<'_> {
                 Err(ClientError::Daemon { status: 404, .. }) => return Err(removed()),
                 Err(error) => return Err(error.into()),
             }
-            sleep(POLL_INTERVAL).await;
+            super::lifecycle::pause(since).await;
         }
     }
 

@@ -2,6 +2,7 @@
 
 use crate::client::escape;
 use crate::commands::plan::{self, PlanFlag};
+use crate::commands::service::lifecycle::{StopState, stop_state, with_last_lines};
 use crate::commands::service::{self, progress};
 use crate::commands::why;
 use crate::context::{Context, each};
@@ -64,7 +65,7 @@ pub(crate) async fn stop(ctx: &Context, scope: Scope, name: &str, args: &StopFla
         None => None,
     };
     let wait = async |service: &Service| wait_until_stopped(ctx, service).await;
-    args.common.run(ctx, (scope, name), "stop", &StopRequest { page }, wait).await
+    args.common.run(ctx, (scope, name), "stop", &StopRequest { page, ..StopRequest::default() }, wait).await
 }
 
 pub(crate) async fn start(ctx: &Context, scope: Scope, name: &str, args: &StartFlags) -> Result<(), CliError> {
@@ -110,14 +111,6 @@ pub(crate) fn with_stopped_dependencies(services: &[Service], names: &[String]) 
     order
 }
 
-/// Adds the output of the task that failed to the reason why a service did not start.
-async fn with_last_lines(ctx: &Context, service: &Service, error: CliError) -> CliError {
-    let CliError::Text(reason) = error else { return error };
-    let lines = why::request_last_failure(&ctx.client, &service.id).await;
-    let advice = || format!("See `swarmlite service why {}`.", service.spec.name);
-    CliError::Text(format!("{reason}\n{}", lines.unwrap_or_else(advice)))
-}
-
 /// Starts those of the `deployed` services that are stopped, and waits for them. The stack may have other services.
 pub(crate) async fn start_if_stopped(
     ctx: &Context,
@@ -128,39 +121,33 @@ pub(crate) async fn start_if_stopped(
 ) -> Result<(), CliError> {
     let services: Vec<Service> = deploy::list_in_stack(ctx, "/services", stack).await?;
     let stopped = services.iter().filter(|service| service.is_stopped).map(|service| service.spec.name.clone());
-    let (names, others): (Vec<String>, Vec<String>) = stopped.partition(|name| deployed.contains(name));
+    let names = Vec::from_iter(stopped.filter(|name| deployed.contains(name)));
     if names.is_empty() {
         return Ok(());
     }
     ctx.line("Starting the stopped services")?;
     let flags = StartFlags { common: CommonFlags { detach: false, plan: PlanFlag::default(), timeout }, quiet };
-    if others.is_empty() {
+    if names.len() == services.len() {
         return start(ctx, Scope::Stack, stack, &flags).await;
     }
-    let names = with_stopped_dependencies(&services, &names);
+    // Only the deployed services start, because `up --no-deps` leaves the others alone.
+    let mut names = with_stopped_dependencies(&services, &names);
+    names.retain(|name| deployed.contains(name));
     each!(ctx, &names, async |name: &String| start(ctx, Scope::Service, name, &flags).await)
 }
 
-/// Waits until the service runs no task, except on nodes that are down.
-pub(crate) async fn wait_until_stopped(ctx: &Context, service: &Service) -> Result<(), CliError> {
-    let (name, filter) = (&service.spec.name, opts::filters_query(&[("service".to_owned(), service.id.clone())]));
+async fn wait_until_stopped(ctx: &Context, service: &Service) -> Result<(), CliError> {
+    let filter = opts::filters_query(&[("service".to_owned(), service.id.clone())]);
     loop {
-        let mut tasks: Vec<Task> = ctx.client.get("/tasks", &filter).await?;
-        if !service::get(ctx, &service.id).await?.is_stopped {
-            return Err(CliError::text(format!("another command started service {name} again")));
-        }
-        tasks.retain(|task| task.desired_state != "ready" && deploy::is_alive(task));
+        let tasks: Vec<Task> = ctx.client.get("/tasks", &filter).await?;
         let nodes: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
-        let is_up = |task: &Task| nodes.iter().all(|node| node.id != task.node_id || node.status.state != "down");
-        if !tasks.iter().any(is_up) {
-            if !tasks.is_empty() {
-                ctx.note(format_args!(
-                    "Note: tasks of service {name} on nodes that are down stop when those nodes return"
-                ));
+        match stop_state(&service::get(ctx, &service.id).await?, &tasks, &nodes)? {
+            StopState::Stopping => tokio::time::sleep(POLL_INTERVAL).await,
+            state => {
+                state.note(ctx, service);
+                return Ok(());
             }
-            return Ok(());
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

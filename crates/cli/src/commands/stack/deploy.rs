@@ -5,6 +5,7 @@ mod converge;
 mod copy;
 pub(crate) mod follow;
 pub(crate) mod https;
+pub(crate) mod up;
 mod with_data;
 
 use super::{git, history, relative_mounts, secret_commands, stack_name, status};
@@ -149,7 +150,7 @@ pub(crate) struct RollbackArgs {
 }
 
 /// The user's Docker Engine and registry credentials.
-struct UserImages<'a> {
+pub(crate) struct UserImages<'a> {
     ctx: &'a Context,
     quiet: bool,
     /// The images to push before any service changes.
@@ -167,6 +168,8 @@ struct Invocation<'a> {
     is_rollback: bool,
     /// The full names of the services that the command has deployed.
     services: Vec<String>,
+    /// Present for `swarmlite up`.
+    up: Option<&'a up::UpFlags>,
 }
 
 /// The output of `--format json`.
@@ -223,24 +226,6 @@ pub(crate) async fn deploy(ctx: &Context, args: &ProjectArgs<DeployArgs>) -> Res
     invocation.print_json(ctx, result)
 }
 
-/// Runs `swarmlite up`. Compose users pass `-d` to get their shell back, and still need to learn the outcome.
-pub(crate) async fn up(ctx: &Context, mut args: ProjectArgs<DeployArgs>) -> Result<(), CliError> {
-    if let Some(name) = args.stack {
-        return Err(CliError::text(format!(
-            "`swarmlite up` deploys the whole project, and leaves unchanged services alone: omit {name} (the name of \
-             the stack goes after -p)"
-        )));
-    }
-    args.flags.flags.detach = None;
-    let mut invocation = Invocation::new(ctx, &args.flags.flags, DeploymentPolicy::DEPLOY, args.format.is_some());
-    let mut result = invocation.deploy(&args.flags, None).await;
-    // The start follows the deployment, because the user may have stopped a release that must not run again.
-    if result.is_ok() && !args.flags.flags.plan.plan {
-        result = invocation.start_stopped_services().await;
-    }
-    invocation.print_json(ctx, result)
-}
-
 /// Runs `swarmlite rollback`.
 pub(crate) async fn rollback(ctx: &Context, args: &ProjectArgs<RollbackArgs>) -> Result<(), CliError> {
     let mut invocation = Invocation::new(ctx, &args.flags.flags, DeploymentPolicy::DEPLOY, args.format.is_some());
@@ -250,15 +235,7 @@ pub(crate) async fn rollback(ctx: &Context, args: &ProjectArgs<RollbackArgs>) ->
 
 /// Returns to `version`, and to the data that a rollback with data has replaced.
 pub(crate) async fn undo_rollback(ctx: &Context, stack: &str, version: u64) -> Result<(), CliError> {
-    let timeout = opts::duration(DEFAULT_TIMEOUT).map_err(CliError::text)?;
-    let flags = DeployFlags {
-        plan: PlanFlag { plan: false },
-        detach: None,
-        release_data: Vec::new(),
-        wait: true,
-        timeout,
-        quiet: false,
-    };
+    let flags = DeployFlags::waiting(false);
     let mut invocation = Invocation::new(ctx, &flags, DeploymentPolicy::DEPLOY, false);
     stack.clone_into(&mut invocation.report.progress.stack);
     let options = Options { restores_data: true, undoes_restore: true, ..invocation.options() };
@@ -268,7 +245,30 @@ pub(crate) async fn undo_rollback(ctx: &Context, stack: &str, version: u64) -> R
     invocation.finish(stack, outcome).await
 }
 
+// === impl DeployFlags ===
+
+impl DeployFlags {
+    /// Returns the flags of a deployment that is a step of another command.
+    fn waiting(quiet: bool) -> DeployFlags {
+        let timeout = opts::duration(DEFAULT_TIMEOUT).expect("the default is a valid duration");
+        DeployFlags {
+            plan: PlanFlag { plan: false },
+            detach: None,
+            release_data: Vec::new(),
+            wait: true,
+            timeout,
+            quiet,
+        }
+    }
+}
+
 // === impl UserImages ===
+
+impl<'a> UserImages<'a> {
+    pub(crate) fn new(ctx: &'a Context, quiet: bool) -> UserImages<'a> {
+        UserImages { ctx, quiet, built: RefCell::default() }
+    }
+}
 
 #[async_trait(?Send)]
 impl LocalImages for UserImages<'_> {
@@ -278,9 +278,12 @@ impl LocalImages for UserImages<'_> {
         Ok(())
     }
 
-    async fn push(&self) -> Result<(), CliError> {
+    async fn push(&self, stack: &Stack) -> Result<(), CliError> {
         for image in self.built.take() {
             push(self.ctx, &image, self.quiet).await?;
+        }
+        for archive in stack.archives.values() {
+            push(self.ctx, &ExportedImage::of_archive(archive)?, self.quiet).await?;
         }
         Ok(())
     }
@@ -304,6 +307,7 @@ impl<'a> Invocation<'a> {
             offers_https: false,
             is_rollback: false,
             services: Vec::new(),
+            up: None,
         }
     }
 
@@ -351,7 +355,8 @@ impl<'a> Invocation<'a> {
 
     async fn deploy(&mut self, args: &DeployArgs, named: Option<&str>) -> Result<(), CliError> {
         let (ctx, copy) = (&self.ctx, args.copy.flags());
-        let project = project_files::open(ctx, &args.files).await?;
+        let mut project = project_files::open(ctx, &args.files).await?;
+        self.up.iter().for_each(|up| project.enable(&up.services));
         let name = project.name(project_files::named_stack(ctx, named)?, "name the file with --compose-file")?;
         self.report.progress.stack.clone_from(&name);
         let builds = if args.build.unwrap_or(self.policy.builds) { BuildMode::Always } else { BuildMode::Never };
@@ -364,9 +369,6 @@ impl<'a> Invocation<'a> {
             }
             stack.services.iter_mut().for_each(|service| service.pull_policy = policy);
         }
-        if stack.problems.is_empty() && (!self.flags.plan.plan || args.run_secret_commands) {
-            secret_commands::run_all(&mut stack, &directory, &defaults).await?;
-        }
         let (session, commit) = tokio::join!(self.open("Deploying", &name), git::commit(&directory));
         let session = session.map_err(|error| deploy::with_problems(&stack, error))?;
         if self.policy.refuses_hazards {
@@ -377,6 +379,10 @@ impl<'a> Invocation<'a> {
         let problems = deploy::relative_mounts::replace(&session, &name, &mut stack, dialect, &copy, &checkout, plan);
         let problems = problems.await.map_err(|error| deploy::with_problems(&stack, error))?;
         stack.problems.extend(problems);
+        let selected = self.up.map_or(Ok(self.options()), |up| up.select(&name, &mut stack, self.options()))?;
+        if stack.problems.is_empty() && (!plan || args.run_secret_commands) {
+            secret_commands::run_all(&mut stack, &directory, &defaults).await?;
+        }
         let sends_logins = args.with_registry_auth.or((!self.policy.sends_needed_logins).then_some(false));
         let (prune, resolve_image, consent, variables) =
             (args.prune, args.resolve_image, self.consent(args), Some(variables));
@@ -390,9 +396,10 @@ impl<'a> Invocation<'a> {
             variables,
             allowed_empty: args.allow_empty.clone(),
             backup,
-            ..self.options()
+            prefers_published: self.up.is_some() && args.build.is_none(),
+            ..selected
         };
-        let images = UserImages { ctx, quiet: self.flags.quiet, built: RefCell::default() };
+        let images = UserImages::new(ctx, self.flags.quiet);
         let deployment = deploy::deploy(&session, stack, options, &copy, Some(&images));
         // After a question or a backup, Ctrl-C no longer ends the process by itself.
         let outcome = if consent == Consent::Asked || args.backup {
@@ -454,6 +461,7 @@ impl<'a> Invocation<'a> {
                 return plan::show(&self.ctx, self.report.plan.insert(plan));
             }
             Outcome::Applied(stack) => stack,
+            Outcome::Unchanged => return Ok(()),
         };
         self.services = Vec::from_iter(stack.services.iter().map(|service| service.spec.name.clone()));
         let is_atomic = stack.committed.is_some();

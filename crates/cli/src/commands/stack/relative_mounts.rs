@@ -6,7 +6,7 @@ mod tests;
 
 use async_trait::async_trait;
 use deploy::relative_mounts::{Checkout, Content, Entry, Kind, LocalSource, TrackedSource, is_metadata, too_large};
-use model::limits::CONFIG_BYTES_LIMIT;
+use model::limits::{ARCHIVE_BYTES_MAX, CONFIG_BYTES_LIMIT};
 use model::{FileVersions, PROJECT_FILES_NAME};
 use repository::Repository;
 use std::collections::BTreeSet;
@@ -42,9 +42,13 @@ fn has_files(directory: &Path) -> bool {
     children.any(|child| !child.file_type().is_ok_and(|kind| kind.is_dir()) || has_files(&child.path()))
 }
 
-/// Reads the entries that `selects` accepts. Fails as soon as they are more than a config can hold.
-fn read_tree(root: &Path, selects: &mut dyn FnMut(&Path, &Metadata) -> bool) -> io::Result<Content> {
-    let (mut content, mut budget) = (Content::default(), Budget(CONFIG_BYTES_LIMIT - 1));
+/// Reads the entries that `selects` accepts. Fails as soon as they exceed the budget.
+fn read_tree(
+    root: &Path,
+    mut budget: Budget,
+    selects: &mut dyn FnMut(&Path, &Metadata) -> bool,
+) -> io::Result<Content> {
+    let mut content = Content::default();
     let found = match fs::metadata(root) {
         Err(error) if error.kind() == ErrorKind::NotFound && !root.is_symlink() => return Ok(content),
         found => found?,
@@ -89,7 +93,7 @@ fn without_umask(mut content: Content, repository: &Repository, place: &Path) ->
 /// Reads the tracked files and the empty directories, and names the first entries that are left out.
 fn read_tracked(root: &Path, repository: &Repository, place: &Path) -> (io::Result<Content>, BTreeSet<PathBuf>) {
     let (mut untracked, mut empty) = (BTreeSet::new(), 0);
-    let content = read_tree(root, &mut |name, found| {
+    let content = read_tree(root, Budget(ARCHIVE_BYTES_MAX), &mut |name, found| {
         if repository.tracks(&place.join(name)) || is_metadata(name) {
             return repository.tracks(&place.join(name)) && !name.ends_with(PROJECT_FILES_NAME);
         }
@@ -114,8 +118,8 @@ async fn read_index(
 ) -> io::Result<Content> {
     let is_changed = |name: &Path| changes.iter().any(|(changed, ..)| changed == name);
     let is_wanted = |name: &Path| repository.tracks(&place.join(name)) && !name.ends_with(PROJECT_FILES_NAME);
-    let content = read_tree(root, &mut |name, _| is_wanted(name) && !is_changed(name))?;
-    let (mut content, mut budget) = (without_umask(content, repository, place), Budget(CONFIG_BYTES_LIMIT));
+    let content = read_tree(root, Budget(ARCHIVE_BYTES_MAX), &mut |name, _| is_wanted(name) && !is_changed(name))?;
+    let (mut content, mut budget) = (without_umask(content, repository, place), Budget(ARCHIVE_BYTES_MAX));
     let owner = root.metadata().map(|found| (found.uid(), found.gid())).unwrap_or_default();
     // A file that is only intended to be added has no mode.
     for (name, mode, id) in changes.into_iter().filter(|(name, mode, _)| *mode != 0 && is_wanted(name)) {
@@ -172,9 +176,10 @@ impl Checkout for DiskCheckout<'_> {
         fs::metadata(path).ok().map(|found| !found.is_dir())
     }
 
-    async fn read(&self, path: &str) -> LocalSource {
-        let root = Path::new(path);
-        let content = read_tree(root, &mut |name, _| !is_metadata(name)).map_err(|error| error.to_string());
+    async fn read(&self, path: &str, is_read_only: bool) -> LocalSource {
+        let (root, budget) =
+            (Path::new(path), Budget(if is_read_only { ARCHIVE_BYTES_MAX } else { CONFIG_BYTES_LIMIT - 1 }));
+        let content = read_tree(root, budget, &mut |name, _| !is_metadata(name)).map_err(|error| error.to_string());
         let has_files = has_files(root);
         let Some((repository, place)) = self.locate(path).await else {
             return LocalSource { content, has_files, git: None };

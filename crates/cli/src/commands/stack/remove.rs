@@ -4,13 +4,14 @@ mod copy;
 
 use super::stack_name;
 use crate::client::escape;
+use crate::commands::service::lifecycle;
 use crate::commands::volume;
 use crate::context::{Context, each};
 use crate::error::{CliError, EXIT_INTERRUPTED};
 use clap::Args;
 use compact::Collect;
 use deploy::removal::{self, Removal, Scope, StackObject, wait_for_tasks};
-use docker_api::{GoDuration, StackVolume};
+use docker_api::{GoDuration, StackVolume, StopRequest};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -42,13 +43,16 @@ pub(crate) struct RmArgs {
     /// The volumes that `down -v` may delete.
     #[arg(skip)]
     scope: Option<Scope>,
+    /// The stop with which `down` begins, so that the services end in the reverse order of their dependencies.
+    #[arg(skip)]
+    pub(crate) first_stop: Option<StopRequest>,
 }
 
 impl RmArgs {
     /// Returns the arguments that remove one stack, and wait for its tasks.
     pub(crate) fn waiting(stack: String, scope: Option<Scope>, force: bool) -> RmArgs {
         let timeout = crate::opts::duration(DEFAULT_TIMEOUT).expect("the default is a valid duration");
-        RmArgs { detach: false, force, timeout, volumes: scope.is_some(), stacks: vec![stack], scope }
+        RmArgs { detach: false, force, timeout, volumes: scope.is_some(), stacks: vec![stack], scope, first_stop: None }
     }
 
     /// Returns the steps of the removal, and fails if the daemon would refuse any of them.
@@ -66,6 +70,15 @@ pub(crate) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
 pub(crate) async fn apply(ctx: &Context, removals: &[Removal<'_>], args: &RmArgs) -> Result<(), CliError> {
     for removal in removals {
         confirm(ctx, removal.stack, removal.volume_names(), args).await?;
+    }
+    for (stack, request) in args.stacks.iter().zip(&args.first_stop) {
+        // The removal needs no stop, and ends whatever prevents one, such as a restore.
+        if let Err(error) = lifecycle::stop(ctx, stack, request, args.timeout).await {
+            if matches!(error, CliError::Silent(EXIT_INTERRUPTED)) {
+                return Err(error);
+            }
+            ctx.note(format_args!("Note: the services of stack {stack} may stop in any order: {error}"));
+        }
     }
     let objects = removal::objects(removals);
     let is_removed = removal::commit(ctx, &objects).await?;

@@ -3,12 +3,10 @@
 use super::Plan;
 use crate::relative_mounts::content::{Content, is_metadata};
 use crate::relative_mounts::guess::Meaning;
-use crate::relative_mounts::source::{Facts, Source, inside};
+use crate::relative_mounts::source::{Facts, Source, inside, is_key_file};
 use docker_api::FileTarget;
 use std::path::Path;
 
-/// The extensions of the key files that are not text.
-const KEY_EXTENSIONS: [&str; 4] = ["jks", "key", "p12", "pfx"];
 /// The starts of the paths at which programs read their settings.
 const SETTINGS: [&str; 3] = ["/etc/", "/usr/local/etc/", "/docker-entrypoint"];
 /// The start of the paths at which programs read static files.
@@ -175,8 +173,7 @@ fn line(source: &Source) -> Line {
 
 fn local(source: &Source, facts: &Facts) -> Local {
     let content = source.local.content.as_ref();
-    let is_key = |name: &Path| name.extension().is_some_and(|own| KEY_EXTENSIONS.iter().any(|known| own == *known));
-    let has_key_file = |all: &Content| all.files().any(|(name, _)| is_key(&Path::new(&source.path).join(name)));
+    let has_key_file = |all: &Content| all.files().any(|(name, _)| is_key_file(&Path::new(&source.path).join(name)));
     Local {
         exists: source.is_local_file.is_some(),
         is_file: source.is_file(),

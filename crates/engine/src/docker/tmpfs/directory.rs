@@ -12,10 +12,12 @@ use tar::EntryType;
 
 /// Creates the directory `path` from the archive. It is assembled at `scratch`, so that it appears only when complete.
 pub(super) fn unpack(archive: &[u8], file: &HostFile, path: &Path, scratch: &Path) -> Result<(), EngineError> {
-    if is_empty_file(archive) {
-        fs::File::create_new(path).map_err(io_error("write", path))?;
+    if let Some(content) = single_file(archive) {
+        let scratch = scratch.with_extension("f");
+        fs::write(&scratch, content).and_then(|()| fs::rename(&scratch, path)).map_err(io_error("write", path))?;
         return set_owner_and_mode(path, file);
     }
+
     ignore_not_found(fs::remove_dir_all(scratch))
         .and_then(|()| fs::create_dir(scratch))
         .map_err(io_error("create", scratch))?;
@@ -25,11 +27,13 @@ pub(super) fn unpack(archive: &[u8], file: &HostFile, path: &Path, scratch: &Pat
     set_owner_and_mode(path, file)
 }
 
-/// Returns true if the archive stands for an empty file, which a config cannot hold: its root is such a file.
-fn is_empty_file(archive: &[u8]) -> bool {
-    let mut archive = tar::Archive::new(archive);
-    let first = archive.entries().ok().and_then(|mut entries| entries.next()?.ok());
-    first.is_some_and(|root| *root.path_bytes() == *b"." && root.header().entry_type().is_file() && root.size() == 0)
+/// Returns the content of the archive's root if that is a file. A config cannot hold an empty or a large one otherwise.
+fn single_file(archive: &[u8]) -> Option<&[u8]> {
+    let mut reader = tar::Archive::new(archive);
+    let root = reader.entries().ok()?.next()?.ok()?;
+    let content =
+        archive.get(usize::try_from(root.raw_file_position()).ok()?..)?.get(..usize::try_from(root.size()).ok()?);
+    content.filter(|_| *root.path_bytes() == *b"." && root.header().entry_type().is_file())
 }
 
 fn extract(archive: &[u8], owner: &HostFile, root: &Path) -> io::Result<()> {

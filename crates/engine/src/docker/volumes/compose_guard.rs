@@ -4,7 +4,8 @@
 //!
 //! - The stopped container is connected to the network [`GUARD_NETWORK`], which does not exist. The engine only records
 //!   that for a stopped container, and refuses to start it (moby daemon/container_operations.go).
-//! - The container is renamed, and an idle container, the *holder*, takes its name.
+//! - The container is renamed, and an idle container, the *holder*, takes its name. The container of a task
+//!   that has this name replaces the holder.
 //!
 //! `docker compose run` gives its container a new name, so that one is stopped when the engine reports it.
 
@@ -99,10 +100,22 @@ pub(super) async fn apply(
         name: found.name,
     }));
     let (containers, mut outcome) = (engine.foreign_containers().await?, Ok(()));
-    for step in plan(wanted, &containers, &holders) {
+    let tasks = engine.list(labels::CONTAINER_NAME).await?;
+    let is_held = |step: &Step<'_>| matches!(step, Step::Hold(name, _) if tasks.iter().any(|task| task.name == *name));
+    for step in plan(wanted, &containers, &holders).into_iter().filter(|step| !is_held(step)) {
         outcome = outcome.and(take(engine, owner, step).await);
     }
     outcome
+}
+
+/// Implements [`crate::Engine::rename`].
+pub(in crate::docker) async fn rename(engine: &DockerEngine, id: &str, name: &str) -> Result<(), EngineError> {
+    let rename = || take(engine, "", Step::Rename(id, name.to_owned()));
+    let Err(error) = rename().await else { return Ok(()) };
+    let holder =
+        engine.inspect(name).await?.filter(|found| found.name == name && found.labels.contains_key(SERVICE_LABEL));
+    engine.remove(&holder.ok_or(error)?.id).await?;
+    rename().await
 }
 
 /// Returns the ID of the event's container, if `docker compose run` has created it for a guarded service.

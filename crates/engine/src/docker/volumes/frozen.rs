@@ -19,7 +19,7 @@ mod watchdog;
 use super::probes::MountTable;
 use super::threads::blocking;
 use super::{directories, restic};
-use crate::docker::changed_files::saved::Companions;
+use crate::docker::companions::saved::Companions;
 use crate::docker::{DockerEngine, Endpoint};
 use crate::{EngineError, RepositoryAccess, VolumeSize, VolumeWork};
 use copies::Copies;

@@ -17,7 +17,7 @@ use crate::VolumeWork;
 use crate::docker::DockerEngine;
 use crate::docker::describe::ContainerRoot;
 use compact::Collect;
-use model::limits::CONFIG_BYTES_LIMIT;
+use model::limits::{ARCHIVE_BYTES_MAX, CONFIG_BYTES_LIMIT};
 use model::{Data, FileVersions, PROJECT_FILES_NAME, VolumeFailure, VolumeName};
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Uid};
@@ -42,7 +42,7 @@ const DEPTH_MAX: usize = 64;
 /// The limit on the bytes of the files that one request hashes.
 const HASHED_BYTES_MAX: usize = 4 * CONFIG_BYTES_LIMIT;
 /// The time that a delivery may take, including the wait for others.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Held during a delivery, because the tasks that share a volume start concurrently.
 static DELIVERY_LOCK: Mutex<()> = Mutex::new(());
@@ -343,13 +343,13 @@ impl Handle {
         if self.metadata.is_symlink() {
             return Ok(Some(rustix::fs::readlinkat(&self.file, "", Vec::new())?.into_bytes()));
         }
-        if !self.metadata.is_file() || self.metadata.len() > CONFIG_BYTES_LIMIT as u64 {
+        if !self.metadata.is_file() || self.metadata.len() > ARCHIVE_BYTES_MAX as u64 {
             return Ok(None);
         }
         // Without `NONBLOCK`, a container could delay the call with a lease.
         let file = rustix::fs::open(self.path(), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
         let mut data = Vec::new();
-        File::from(file).take(CONFIG_BYTES_LIMIT as u64 + 1).read_to_end(&mut data)?;
+        File::from(file).take(ARCHIVE_BYTES_MAX as u64 + 1).read_to_end(&mut data)?;
         Ok(Some(data))
     }
 
@@ -387,7 +387,7 @@ impl Handle {
     fn hash_all(&self, path: &Path, budget: &mut usize, files: &mut FileVersions) -> Option<()> {
         *budget = budget.checked_sub(HEADER_BYTES).filter(|_| is_plain(path))?;
         if !self.metadata.is_dir() {
-            let content = self.content().ok()??;
+            let content = (self.metadata.len() <= *budget as u64).then(|| self.content())?.ok()??;
             *budget = budget.checked_sub(content.len() + path.as_os_str().len())?;
             files.entry(path.to_string_lossy().into_owned()).or_default().insert(content_id(&content));
             return Some(());

@@ -42,7 +42,8 @@ pub(super) async fn down(user: Rc<DeploymentUser>, volume: Option<String>) -> Re
     let (client, stacks) = (user.client(), [STACK.to_owned()]);
     let api = client.client();
     let scope = volume.map(|volume| {
-        let defined = Definitions { services: [(DATABASE.to_owned(), None)].into(), volumes: [volume].into() };
+        let defined =
+            Definitions { services: [DATABASE.to_owned()].into(), files: [].into(), volumes: [volume].into() };
         Scope::Compose { defined: Some(defined), external: Vec::new() }
     });
     let removals = removal::plan(&client, &stacks, scope.as_ref()).await?;

@@ -10,11 +10,11 @@ use super::lab::Lab;
 use super::machine::Machine;
 use crate::event;
 use crate::layer3::bugs::Bug;
+use crate::layer3::checker::task_of;
 use crate::layer3::clock::set_elapsed;
 use crate::layer3::deployment_user::{DATABASE, DeploymentUser};
 use crate::layer3::run::Failure;
 use crate::layer3::user::bootstrap_with_spec;
-use crate::layer3::volume_checker::TASK_LABEL;
 use crate::layer3::volume_user::configure_backups;
 use crate::rng::SeededRand;
 use crate::trace::{self, Fingerprint};
@@ -121,7 +121,7 @@ fn rest(machines: &[Machine]) -> Option<Rest> {
         return None;
     }
     let running: BTreeSet<String> =
-        machines.iter().flat_map(Machine::running).map(|c| c.labels[TASK_LABEL].clone()).collect();
+        machines.iter().flat_map(Machine::running).filter_map(|c| Some(task_of(&c)?.to_string())).collect();
     let Some(service) = state.services().find(|service| service.spec.name.as_str() == DATABASE) else {
         return running.is_empty().then_some(Rest::Converged(None));
     };

@@ -258,6 +258,14 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     at_most(41, "backup-busy", "next backup of 1 GB, under writes ÷ `restic backup --force`", Unit::Times, 1.5),
     at_most(41, "backup-cpu", "the daemon's CPU time for 100 volumes ÷ that for 10", Unit::Times, 10.0),
     at_most(41, "backup-freeze", "freeze with 200,000 files, of which 100 change", Unit::Seconds, 1.0),
+    at_most(42, "crash", "a crash, until the server answers ÷ Compose", Unit::Times, 1.5),
+    at_most(42, "crash-files", "the same with 20,000 files outside mounts ÷ Compose", Unit::Times, 1.5),
+    at_most(42, "restart", "`restart web` ÷ Compose", Unit::Times, 1.5),
+    at_most(42, "stop-30", "`stop` of 30 services ÷ Compose", Unit::Times, 1.2),
+    at_most(42, "start-30", "`start` of 30 services ÷ Compose", Unit::Times, 1.2),
+    at_most(42, "up-30", "first `up` of 30 services, without one monitor period ÷ Compose", Unit::Times, 1.2),
+    at_most(42, "run", "`run --rm web true` ÷ Compose", Unit::Times, 1.2),
+    at_most(42, "exec", "`exec -T` with 500 MB of output ÷ Compose", Unit::Times, 1.2),
 ];
 
 // === impl Unit ===
@@ -355,7 +363,7 @@ mod tests {
         let ids: BTreeSet<&str> = BENCHMARKS.iter().map(|line| line.id).collect();
         assert_eq!(ids.len(), BENCHMARKS.len());
         let rows: BTreeSet<u8> = BENCHMARKS.iter().map(|line| line.row).collect();
-        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=41).collect::<Vec<_>>());
+        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=42).collect::<Vec<_>>());
     }
 
     #[test]

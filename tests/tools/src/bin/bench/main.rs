@@ -13,6 +13,7 @@
 mod access;
 mod autoscale;
 mod backups;
+mod commands;
 mod containers;
 mod copies;
 mod cpu;
@@ -196,6 +197,9 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
     if plan.lite && plan.rows.contains(&backups::ROW) {
         backups::measure(&plan.lite_rounds(), table).await;
+    }
+    if plan.lite && plan.rows.contains(&commands::ROW) {
+        commands::measure(&plan.lite_rounds(), table).await;
     }
 }
 

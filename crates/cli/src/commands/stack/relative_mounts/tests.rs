@@ -165,7 +165,7 @@ fn configuration_is_sent_and_data_never_is() {
         ("./app.sqlite:/app/app.sqlite", Some(("app.sqlite", "x")), "may be a file with data"),
         ("./acme.json:/acme.json", Some(("acme.json", "{}")), "may be a file with data"),
         ("./app.conf:/app.conf", Some(("app.conf", "")), "is an empty file"),
-        ("./app.conf:/app.conf:ro", Some(("app.conf", &large)), "it is too large"),
+        ("./app.conf:/app.conf:ro", Some(("app.conf", &large)), "sent"),
         ("./app.conf:/app.conf:rw", Some(("app.conf", "x")), "is declared writable"),
         ("{type: bind, source: ./a.conf, target: /a, read_only: false}", Some(("a.conf", "x")), "is declared writable"),
         ("./data:/data:rw", None, "volume shop_data"),

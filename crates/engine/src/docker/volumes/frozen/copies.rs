@@ -2,7 +2,7 @@
 
 use super::claim::{Claim, Kind};
 use crate::VolumeWork;
-use crate::docker::changed_files::saved;
+use crate::docker::companions::saved;
 use crate::docker::volumes::directories::{create_private, disk_space, failed};
 use crate::docker::volumes::replacement::FILE_ENTRY;
 use crate::docker::volumes::threads::{blocking, sync_failure};

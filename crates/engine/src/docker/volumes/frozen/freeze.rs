@@ -145,7 +145,7 @@ fn unix_now() -> Duration {
 
 async fn inspect(engine: &DockerEngine, id: &str) -> Result<Option<Writer>, EngineError> {
     let now = unix_now();
-    match engine.inspect_fully(id, false).await {
+    match engine.inspect_fully(id).await {
         Err(EngineError::NotFound(_)) => Ok(None),
         found => Ok(Some(Writer::of(found?, now))),
     }

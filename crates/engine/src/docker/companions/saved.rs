@@ -7,12 +7,12 @@
 
 use super::transfer::Sink;
 use super::{accepts_files, within_limit};
-use crate::changed_files::{Change, MountedPaths, Selection, select};
+use crate::companions::{MountedPaths, Selection, select};
 use crate::docker::archive::{BACKLOG, CHUNK_BYTES, ChunkWriter};
 use crate::docker::{DockerEngine, observe, thread};
-use crate::{ContainerPhase, CopyScope, EngineError};
+use crate::{ContainerPhase, EngineError};
 use bollard::models::ContainerInspectResponse;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -105,17 +105,17 @@ impl DockerEngine {
     /// See [`crate::Engine::save_companions`].
     pub(in crate::docker) async fn save_to_volumes(&self, id: &str) -> Result<(), EngineError> {
         within_limit(async {
-            let container = self.inspect_fully(id, false).await?;
+            let container = self.inspect_fully(id).await?;
             if observe::state(container.clone()).phase != ContainerPhase::Exited {
                 return Ok(());
             }
             let (unchanged, changes) =
-                (self.mounted_files(&container, &container, id).await?, self.list_changes(id).await?);
+                (self.mounted_files(&container, &container, id).await?, self.written_paths(id).await?);
             let all = self.resolve_mounts(id, &container, &changes).await?;
             let files = self.files_in_volumes(&container).await?;
             for (target, file) in files.into_iter().filter(|(target, _)| unchanged.get(target) == Some(&true)) {
                 let files = [(self.resolve_target(id, Path::new(&target), &changes).await?, true)].into();
-                let selection = select(&changes, &MountedPaths { all: all.clone(), files }, CopyScope::Companions);
+                let selection = select(&changes, &MountedPaths { all: all.clone(), files });
                 if selection.copied.is_empty() {
                     blocking(&file, |file| remove(file.with_file_name(ARCHIVE_NAME))).await?;
                     continue;
@@ -133,7 +133,7 @@ impl DockerEngine {
         &self,
         id: &str,
         container: &ContainerInspectResponse,
-        changes: &BTreeMap<PathBuf, Change>,
+        changes: &BTreeSet<PathBuf>,
     ) -> Result<Vec<PathBuf>, EngineError> {
         let mut all = Vec::new();
         for target in container.mounts.iter().flatten().filter_map(|mount| mount.destination.as_ref()) {
@@ -145,25 +145,25 @@ impl DockerEngine {
     /// Prepares [`DockerEngine::capture_companions`] while the container runs, because the engine needs seconds to list
     /// the changes to a large image.
     pub(in crate::docker) async fn find_companions(&self, id: &str) -> Result<Vec<Companions>, EngineError> {
-        let container = self.inspect_fully(id, false).await?;
+        let container = self.inspect_fully(id).await?;
         let files = self.files_in_volumes(&container).await?;
         if files.is_empty() {
             return Ok(Vec::new());
         }
-        let mut changes = self.list_changes(id).await?;
+        let mut changes = self.written_paths(id).await?;
         let all = self.resolve_mounts(id, &container, &changes).await?;
         let mut found = Vec::new();
         for (target, _) in files {
             let file = self.resolve_target(id, Path::new(&target), &changes).await?;
             for ending in SQLITE_ENDINGS {
-                changes.insert(format!("{}{ending}", file.display()).into(), Change::Added);
+                changes.insert(format!("{}{ending}", file.display()).into());
             }
             let mounts = MountedPaths { all: all.clone(), files: [(file, true)].into() };
             let mount = container.mounts.iter().flatten().find(|mount| mount.destination.as_ref() == Some(&target));
             found.push(Companions {
                 volume: mount.and_then(|mount| mount.name.clone()).unwrap_or_default(),
                 container: id.to_owned(),
-                candidates: select(&changes, &mounts, CopyScope::Companions),
+                candidates: select(&changes, &mounts),
             });
         }
         Ok(found)
@@ -177,9 +177,9 @@ impl DockerEngine {
     ) -> Result<bool, EngineError> {
         let Companions { container, candidates, .. } = companions;
         let mut selection = Selection { copied: candidates.copied.clone(), ..Selection::default() };
-        for root in candidates.roots().into_keys() {
+        for root in candidates.roots() {
             if self.stat(container, &root).await?.is_none() {
-                selection.copied.retain(|path, _| !path.starts_with(&root));
+                selection.copied.retain(|path| !path.starts_with(&root));
             }
         }
         if selection.copied.is_empty() {
@@ -196,7 +196,7 @@ impl DockerEngine {
     /// See [`crate::Engine::load_companions`].
     pub(in crate::docker) async fn load_from_volumes(&self, id: &str) -> Result<(), EngineError> {
         within_limit(async {
-            let container = self.inspect_fully(id, false).await?;
+            let container = self.inspect_fully(id).await?;
             if !accepts_files(&container) {
                 return Ok(());
             }

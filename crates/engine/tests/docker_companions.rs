@@ -1,4 +1,4 @@
-//! Tests the copy of a stopped container's changed files against a real dockerd.
+//! Tests the copy of a stopped container's companions against a real dockerd.
 #![allow(clippy::disallowed_methods)] // the tests write real files
 
 use crate::support::{Fixture, with_fixture};
@@ -6,11 +6,11 @@ use futures::TryStreamExt as _;
 use model::{Mount, MountKind};
 use std::fs;
 use std::path::Path;
-use swarmlite_engine::{ContainerPhase, CopyScope, Engine as _, LogOptions, NewContainer};
+use swarmlite_engine::{ContainerPhase, Engine as _, LogOptions, NewContainer};
 
 /// Prints what the tests compare.
-const LIST: &str = "cd /; busybox find app bin -path app/db -o -print | busybox sort | while read -r path; do \
-    busybox stat -c '%N %F %a %u:%g' \"$path\"; done; busybox find app -type f | busybox sort | busybox xargs cat";
+const LIST: &str = "cd /; busybox find app -path app/db -o -print | busybox sort | while read -r path; do \
+                    busybox stat -c '%N %F %a %u:%g' \"$path\"; done; busybox find app -type f | busybox sort | busybox xargs cat";
 
 async fn create(fixture: &Fixture, name: &str, script: &str, mounts: &[(&Path, &str)]) -> String {
     let mut container = NewContainer { name: format!("{}-{name}", fixture.name), ..fixture.container(script) };
@@ -34,27 +34,25 @@ async fn output(fixture: &Fixture, id: &str) -> String {
 
 #[tokio::test]
 #[ignore = "requires Docker"]
-async fn successors_have_the_same_files() {
+async fn successors_have_the_same_companions() {
     with_fixture("changed-files", async |fixture| {
-        let write = "b=busybox; cd /app; $b mkdir -p a/empty; echo row >a/rows; $b ln a/rows a/same; \
-            $b ln -s ../x//y a/link; $b mkfifo a/pipe; echo long >a/$($b printf %0200d 1); \
-            echo latin >a/$($b printf '\\351'); $b chown -R 3000000:7 a; $b chmod 2750 a; $b rm /bin/false; \
-            $b chown 9 /bin; echo wal >db-wal;";
-        let many = "for n in $($b seq 40); do echo $n >$n; done;";
-        // With many paths, or without the source of a mount, the export is read.
+        let write = "b=busybox; cd /app; a=db.d; $b mkdir -p $a/empty; echo row >$a/rows; $b ln $a/rows $a/same; \
+                     $b ln -s ../x//y $a/link; $b mkfifo $a/pipe; echo long >$a/$($b printf %0200d 1); \
+                     echo latin >$a/$($b printf '\\351'); $b chown -R 3000000:7 $a; $b chmod 2750 $a; echo wal >db-wal;";
+        let many = "for n in $($b seq 40); do echo $n >db.$n; done;";
         for (case, (extra, loses_mount)) in [("", false), (many, false), ("", true)].into_iter().enumerate() {
             let (file, secrets) = (tempfile::NamedTempFile::new().unwrap(), tempfile::tempdir().unwrap());
             let mounts = [(file.path(), "/app/db"), (secrets.path(), "/secrets")];
             let mut old = create(&fixture, &format!("{case}"), &format!("{write}{extra}{LIST}"), &mounts).await;
             let expected = output(&fixture, &old).await;
-            assert!(expected.contains("2750 3000000:7") && !expected.contains("bin/false"), "{expected}");
+            assert!(expected.contains("2750 3000000:7") , "{expected}");
             if loses_mount {
                 fs::remove_dir(secrets.path()).unwrap();
             }
             for generation in 1..=2 {
                 let new = create(&fixture, &format!("{case}-{generation}"), LIST, &mounts[..1]).await;
                 for _ in 0..generation {
-                    fixture.engine.copy_changed_files(&old, &new, CopyScope::All).await.unwrap();
+                    fixture.engine.copy_companions(&old, &new).await.unwrap();
                 }
                 assert_eq!(output(&fixture, &new).await, expected, "case {case}");
                 old = new;
@@ -72,15 +70,17 @@ async fn log_stays_away_from_a_restored_file() {
         let mounts = [(file.path(), "/app/db")];
         let old = create(&fixture, "old", "cd /app; echo 1 >db; echo 2 >db-wal; echo 3 >other", &mounts).await;
         output(&fixture, &old).await;
-        let files_after = async |name: &str, scope| {
+        let files_after = async |name: &str| {
             let new = create(&fixture, name, "cd /app; echo *", &mounts).await;
-            fixture.engine.copy_changed_files(&old, &new, scope).await.unwrap();
+            fixture.engine.copy_companions(&old, &new).await.unwrap();
             output(&fixture, &new).await
         };
-        assert_eq!(files_after("update", CopyScope::Companions).await, "db db-wal\n");
+        assert_eq!(files_after("update").await, "db db-wal\n");
+        assert!(fixture.engine.has_current_companions(&old).await.unwrap());
         fs::write(file.path(), "0").unwrap();
         file.as_file().set_modified(std::time::UNIX_EPOCH).unwrap();
-        assert_eq!(files_after("restart", CopyScope::All).await, "db other\n");
+        assert_eq!(files_after("restored").await, "db\n");
+        assert!(!fixture.engine.has_current_companions(&old).await.unwrap());
     })
     .await;
 }

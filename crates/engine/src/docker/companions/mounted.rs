@@ -1,14 +1,13 @@
 //! Finds where a container's mounts are, and whether a mounted single file is still as a stopped container left it.
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the host's paths
 
-use crate::changed_files::Change;
 use crate::docker::file_link;
 use crate::docker::{DockerEngine, Endpoint, observe};
 use crate::{EngineError, Execs as _, Host as _};
 use base64::Engine as _;
 use bollard::models::{ContainerInspectResponse, MountPoint};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -120,12 +119,12 @@ impl DockerEngine {
         &self,
         id: &str,
         target: &Path,
-        changes: &BTreeMap<PathBuf, Change>,
+        changes: &BTreeSet<PathBuf>,
     ) -> Result<PathBuf, EngineError> {
         let mut resolved = PathBuf::from("/");
         for name in target.iter().skip(1) {
             resolved.push(name);
-            if !changes.contains_key(&resolved)
+            if !changes.contains(&resolved)
                 && let Some(stat) = self.stat(id, &resolved).await?
                 && let Some(link) = stat["linkTarget"].as_str().filter(|link| !link.is_empty())
             {

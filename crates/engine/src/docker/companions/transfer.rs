@@ -3,13 +3,13 @@
 //! A few paths are read one by one. Otherwise, the container's export is filtered, which takes time in proportion to its
 //! image. The export also works if the source of a mount is gone.
 
-use crate::changed_files::Selection;
+use crate::companions::Selection;
 use crate::docker::archive::{BACKLOG, CHUNK_BYTES, ChunkWriter, data_frame, require_end_marker};
+use crate::docker::describe::ContainerRoot;
 use crate::docker::raw::{BodyStream, RequestBody};
 use crate::docker::{DockerEngine, thread};
 use crate::{EngineError, Execs as _};
 use bytes::Bytes;
-use compact::Collect;
 use futures::stream::{self, StreamExt as _};
 use http::{Method, Request};
 use http_body_util::StreamBody;
@@ -24,9 +24,6 @@ use tokio::sync::mpsc;
 
 /// The most paths that are read one by one. The engine mounts the container for each of them.
 const MAX_ROOTS: usize = 32;
-
-/// A path whose archive is read, and whether to read beyond its first entry. `/` stands for the export.
-type Root = (PathBuf, bool);
 
 /// The destination of a copy.
 #[derive(Clone, Copy)]
@@ -55,6 +52,8 @@ struct Filter<W: Write> {
     selected: BTreeSet<PathBuf>,
     /// The selected paths that no archive has had yet.
     missing: BTreeSet<PathBuf>,
+    /// With `userns-remap`, the engine's archives have the host's IDs, but it extracts them as the container's.
+    root: ContainerRoot,
     output: tar::Builder<W>,
 }
 
@@ -71,20 +70,21 @@ impl DockerEngine {
     pub(super) async fn transfer(&self, from: &str, to: Sink<'_>, selection: &Selection) -> Result<(), EngineError> {
         let roots = selection.roots();
         if roots.len() <= MAX_ROOTS {
-            match self.transfer_roots(from, to, selection, roots.into_iter().collect()).await {
+            match self.transfer_roots(from, to, selection, roots).await {
                 Ok(()) => return Ok(()),
                 Err(error) => tracing::debug!(container = from, "reading the container's export instead: {error}"),
             }
         }
-        self.transfer_roots(from, to, selection, vec![("/".into(), true)]).await
+        self.transfer_roots(from, to, selection, vec!["/".into()]).await
     }
 
+    /// Reads the archives of these paths. `/` stands for the export.
     async fn transfer_roots(
         &self,
         from: &str,
         to: Sink<'_>,
         selection: &Selection,
-        roots: Vec<Root>,
+        roots: Vec<PathBuf>,
     ) -> Result<(), EngineError> {
         let (output, chunks) = mpsc::channel(BACKLOG);
         let (engine, from) = (self.clone(), from.to_owned());
@@ -94,11 +94,11 @@ impl DockerEngine {
             Sink::Archive(file) => Box::new(restart(file).map_err(failed)?),
         };
         let writer = BufWriter::with_capacity(CHUNK_BYTES, writer);
-        let mut filter = Filter::new(selection.copied.keys().cloned().collect_set(), writer);
+        let mut filter = Filter::new(selection.copied.clone(), self.root().await?, writer);
         let waiter = Waiter { runtime: Handle::current(), output };
         let (_, read) = thread::spawn("swarmlite-copy", move || {
             for root in roots {
-                let content = waiter.wait(engine.open_root(&from, &root.0)).map_err(failed)??;
+                let content = waiter.wait(engine.open_root(&from, &root)).map_err(failed)??;
                 filter.add(&root, ArchiveReader { waiter: &waiter, content, chunk: Bytes::new() }).map_err(failed)?;
             }
             filter.output.into_inner().and_then(|mut writer| writer.flush()).map_err(failed)
@@ -164,15 +164,15 @@ impl Read for ArchiveReader<'_> {
 // === impl Filter ===
 
 impl<W: Write> Filter<W> {
-    fn new(selected: BTreeSet<PathBuf>, output: W) -> Filter<W> {
-        Filter { missing: selected.clone(), selected, output: tar::Builder::new(output) }
+    fn new(selected: BTreeSet<PathBuf>, root: ContainerRoot, output: W) -> Filter<W> {
+        Filter { missing: selected.clone(), selected, root, output: tar::Builder::new(output) }
     }
 
     /// Copies the selected entries of a root's archive, except devices. The engine omits sockets.
-    fn add(&mut self, (root, is_recursive): &Root, archive: impl Read) -> io::Result<()> {
+    fn add(&mut self, root: &Path, archive: impl Read) -> io::Result<()> {
         let base = root.parent().and_then(|parent| parent.strip_prefix("/").ok()).unwrap_or(Path::new(""));
         let mut archive = tar::Archive::new(archive);
-        for entry in archive.entries()?.take(if *is_recursive { usize::MAX } else { 1 }) {
+        for entry in archive.entries()? {
             let mut entry = entry?;
             let path = base.join(entry.path()?);
             let listed = listed_path(&path);
@@ -197,8 +197,9 @@ impl<W: Write> Filter<W> {
         let kind = old.entry_type();
         header.set_entry_type(kind);
         header.set_mode(old.mode()?);
-        header.set_uid(old.uid()?);
-        header.set_gid(old.gid()?);
+        let in_container = |id: u64, root: u32| id.checked_sub(root.into()).unwrap_or(id);
+        header.set_uid(in_container(old.uid()?, self.root.uid));
+        header.set_gid(in_container(old.gid()?, self.root.gid));
         header.set_mtime(old.mtime().unwrap_or_default());
         header.set_size(entry.size());
         let link = entry.link_name()?.map(std::borrow::Cow::into_owned);

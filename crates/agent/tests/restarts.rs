@@ -1,4 +1,4 @@
-//! Tests of the files that the task of a Compose service gets from an earlier container. They run in virtual time.
+//! Tests of what the task of a Compose service keeps of an earlier container. They run in virtual time.
 
 use crate::common::{Fixture, task, task_id, with_desired};
 use engine::embedded::EngineCall;
@@ -57,7 +57,7 @@ async fn crashed() -> (Fixture, Task) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restart_gets_all_files_and_an_update_the_companions() {
+async fn restart_keeps_the_container_and_an_update_the_companions() {
     let mut forced = replica(2, "db");
     Arc::make_mut(&mut forced.spec).force_update += 1;
     for (next, expected) in [
@@ -71,17 +71,79 @@ async fn restart_gets_all_files_and_an_update_the_companions() {
         let (fixture, first) = crashed().await;
         fixture.manager().assign(1, vec![first, next.clone()]);
         assert_eq!(files(&fixture, 2).await, expected, "{next:?}");
+        assert_eq!(container(&fixture, 1) == container(&fixture, 2), expected[1]);
+        assert_eq!(fixture.running(), [next.name()]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn resumed_container_outlives_its_creator_and_the_agent() {
+    let (mut fixture, first) = crashed().await;
+    fixture.manager().assign(1, vec![first, replica(2, "db")]);
+    fixture.until_state(2, TaskState::Running).await;
+    fixture.manager().assign(1, vec![replica(2, "db")]);
+    tokio::time::sleep(Duration::from_mins(5)).await;
+    fixture.stop().await;
+    fixture.start().await;
+    tokio::time::sleep(Duration::from_mins(5)).await;
+    assert_eq!((fixture.running(), fixture.engine.starts().len()), (vec![replica(2, "db").name()], 2));
+
+    fixture.engine.faults().kill(&container(&fixture, 2), 3);
+    fixture.until_state(2, TaskState::Failed).await;
+    assert_eq!(fixture.manager().status(&task_id(2)).container.unwrap().exit_code, Some(3));
+    fixture.manager().assign(1, Vec::new());
+    fixture.until("the container is removed", |f| f.engine.containers().is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_managers_only_a_container_that_was_seen_running_restarts() {
+    let mut fixture = Fixture::started(1).await;
+    fixture.manager().assign(1, vec![replica(1, "db")]);
+    fixture.until_state(1, TaskState::Running).await;
+    let id = container(&fixture, 1);
+    fixture.manager().set_alive(false);
+    fixture.engine.faults().kill(&id, 137);
+    fixture.until("it runs again", |f| f.engine.starts().len() == 2).await;
+
+    fixture.stop().await;
+    fixture.engine.faults().kill(&id, 137);
+    fixture.start().await;
+    tokio::time::sleep(Duration::from_mins(5)).await;
+    assert_eq!(fixture.engine.starts().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn chosen_name_passes_to_the_running_container() {
+    let named = |n, image| {
+        let mut task = replica(n, image);
+        Arc::make_mut(&mut task.spec)
+            .container_mut()
+            .unwrap()
+            .labels
+            .insert(labels::CONTAINER_NAME.into(), "db".into());
+        task
+    };
+    let fixture = Fixture::started(1).await;
+    let mut tasks = Vec::new();
+    for (n, image) in [(1, "db"), (2, "db"), (3, "db:2")] {
+        fixture.manager().assign(1, [tasks.clone(), vec![named(n, image)]].concat());
+        fixture.until_state(n, TaskState::Running).await;
+        fixture.until("it has the name", |f| f.running() == ["db"]).await;
+        fixture.engine.faults().kill("db", 1);
+        fixture.until_state(n, TaskState::Failed).await;
+        tasks.push(with_desired(named(n, image), TaskState::Shutdown));
+    }
+    assert_eq!(fixture.engine.containers().len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn task_waits_for_its_files_and_is_no_source_before_it_starts() {
     let (fixture, first) = crashed().await;
     fixture.engine.faults().fail_next(EngineCall::Exec, 1000, EngineError::Failed("no space left".into()));
-    fixture.manager().assign(1, vec![first.clone(), replica(2, "db")]);
+    fixture.manager().assign(1, vec![first.clone(), replica(2, "db:2")]);
     let remedy = format!("no space left (retrying); to start without them, run `docker rm {}`", first.name());
     fixture.until("it waits", |f| f.manager().status(&task_id(2)).err.contains(&remedy)).await;
-    let second = with_desired(replica(2, "db"), TaskState::Shutdown);
+    let second = with_desired(replica(2, "db:2"), TaskState::Shutdown);
     fixture.manager().assign(1, vec![first.clone(), second.clone()]);
     fixture.until_state(2, TaskState::Shutdown).await;
     assert_eq!(fixture.engine.starts().len(), 1);
@@ -94,7 +156,7 @@ async fn task_waits_for_its_files_and_is_no_source_before_it_starts() {
 async fn removal_of_the_source_discards_a_partial_copy() {
     let (fixture, first) = crashed().await;
     fixture.engine.faults().lose_response_next(EngineCall::Exec, 1);
-    fixture.manager().assign(1, vec![first, replica(2, "db")]);
+    fixture.manager().assign(1, vec![first, replica(2, "db:2")]);
     fixture.until("it waits", |f| f.manager().status(&task_id(2)).err.contains("docker rm")).await;
     fixture.engine.faults().remove_container(&container(&fixture, 1));
     assert_eq!(files(&fixture, 2).await, [false, false]);

@@ -1,0 +1,2 @@
+FROM localhost/script:1
+COPY release /release
