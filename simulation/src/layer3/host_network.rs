@@ -39,6 +39,8 @@ pub(super) struct HostNetwork {
 
 struct AttachedContainer {
     since: Instant,
+    /// Until it has started, a resumed container still shows its earlier exit.
+    has_started: bool,
     /// The engine's endpoint IDs.
     endpoints: Vec<String>,
 }
@@ -109,8 +111,10 @@ impl HostNetwork {
         let phases: BTreeMap<String, ContainerPhase> =
             engine.containers().into_iter().map(|c| (c.id, c.phase)).collect();
         let has_ended = |(id, attached): &(&String, &AttachedContainer)| match phases.get(*id) {
-            None | Some(ContainerPhase::Exited) => true,
-            Some(ContainerPhase::Created) => attached.since.elapsed() > START_TIMEOUT,
+            None => true,
+            Some(ContainerPhase::Exited | ContainerPhase::Created) => {
+                attached.has_started || attached.since.elapsed() > START_TIMEOUT
+            }
             Some(_) => false,
         };
         attached.iter().filter(has_ended).map(|(id, _)| id.clone()).collect()
@@ -173,7 +177,7 @@ impl NetworkDriver for HostNetwork {
         }
         for (n, (id, network, attachment)) in attachments.iter().enumerate() {
             let endpoint = format!("{n:02x}{container}");
-            let new = || AttachedContainer { since: Instant::now(), endpoints: Vec::new() };
+            let new = || AttachedContainer { since: Instant::now(), has_started: false, endpoints: Vec::new() };
             self.attached.lock().entry(container.to_owned()).or_insert_with(new).endpoints.push(endpoint.clone());
             let with_prefix = |is_ipv6: bool| {
                 let address = attachment.addresses.iter().find(|address| address.is_ipv6() == is_ipv6)?;
@@ -189,6 +193,10 @@ impl NetworkDriver for HostNetwork {
         }
         self.fabric.sandboxes().entry(sandbox).or_default();
         Ok(())
+    }
+
+    fn started(&self, container: &str) {
+        self.attached.lock().get_mut(container).into_iter().for_each(|attached| attached.has_started = true);
     }
 
     async fn detach(&self, container: &str) {

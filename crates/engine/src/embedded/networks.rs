@@ -31,8 +31,10 @@ pub trait NetworkDriver: Send + Sync + 'static {
         container: &str,
         endpoints: &[(String, NewNetwork, NetworkEndpoint)],
     ) -> Result<(), EngineError>;
-    /// Called if `attach` fails or the container fails to start. It is not called when a container exits, so the driver
-    /// must detect exits itself.
+    /// Called once an attached container has started.
+    fn started(&self, container: &str);
+    /// Called before `attach`, for the container's earlier run, and if `attach` fails or the container fails to start.
+    /// It is not called when a container exits, so the driver must detect exits itself.
     async fn detach(&self, container: &str);
 }
 
@@ -96,6 +98,7 @@ impl EmbeddedEngine {
         });
         let driver = self.inner.driver.get().filter(|_| !endpoints.is_empty() && !is_running());
         let Some(driver) = driver else { return start.await };
+        driver.detach(id).await;
         let plugged = driver.attach(id, &endpoints).await;
         let started = match plugged {
             Ok(()) => start.await,
@@ -103,6 +106,8 @@ impl EmbeddedEngine {
         };
         if started.is_err() && !is_running() {
             driver.detach(id).await;
+        } else {
+            driver.started(id);
         }
         started
     }
@@ -177,9 +182,7 @@ impl Networks for EmbeddedEngine {
 
     async fn network_disconnect(&self, container: &str, id: &str) -> Result<(), EngineError> {
         self.call(EngineCall::NetworkConnect, LATENCY, |s, _| {
-            if let Some(network) = s.networks.0.get(id) {
-                s.containers.disconnect(container, &network.name);
-            }
+            s.containers.disconnect(container, s.networks.0.get(id).map_or(id, |network| &network.name));
             Ok(())
         })
         .await
