@@ -250,8 +250,8 @@ pub fn restart_delay(service: &Service, failures: u32) -> Duration {
     let is_judged = service.progress.rollout.is_some() && !delay.is_zero();
     let grows = backoff.on && !counts && !is_judged;
     if restarts_at_once(service) && failures > 0 {
-        let doublings = failures.checked_sub(2).map(|count| if grows { count.min(20) } else { 0 });
-        let grown = doublings.map(|count| limits::RESTART_BACKOFF_MIN * (1 << count));
+        let doublings = failures.checked_sub(2).filter(|_| grows);
+        let grown = doublings.map(|count| limits::RESTART_BACKOFF_MIN * (1 << count.min(20)));
         return grown.unwrap_or_default().min(backoff.max);
     }
     let Some(doublings) = failures.checked_sub(1).filter(|n| *n > 0 && grows) else { return delay };
