@@ -61,6 +61,9 @@ pub struct Args {
     /// Run the scenario in which a user changes a database's mount, deletes and prunes it, and restores its disk.
     #[arg(long, conflicts_with_all = ["expiry", "disks", "deployments", "restores", "layer"])]
     data: bool,
+    /// Run the scenario in which a stack has a standby, while hosts lose power and are cut off.
+    #[arg(long, conflicts_with_all = ["expiry", "disks", "deployments", "restores", "data", "layer"])]
+    standby: bool,
     /// Number of seeds to run in parallel. Defaults to the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
@@ -108,6 +111,10 @@ impl Args {
         self.data || !self.restores && self.inject_bug.is_some_and(|bug| Bug::OF_DATA.contains(&bug))
     }
 
+    fn runs_standby(&self) -> bool {
+        self.standby || self.inject_bug == Some(Bug::OverwriteRound)
+    }
+
     /// Returns the flag that selects the same kind of run.
     fn scenario_flag(&self) -> String {
         match (self.disks, self.deployments) {
@@ -116,6 +123,7 @@ impl Args {
             _ if self.expiry => "--expiry".to_owned(),
             _ if self.runs_restores() => "--restores".to_owned(),
             _ if self.runs_data() => "--data".to_owned(),
+            _ if self.runs_standby() => "--standby".to_owned(),
             _ => format!("--layer={}", self.layer()),
         }
     }
@@ -188,12 +196,16 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
     log_to_stderr();
     exit_on_panic(seed);
     spawn_stall_watchdog(seed);
-    if args.expiry || args.disks || args.runs_restores() || args.runs_data() {
+    if args.expiry || args.disks || args.runs_restores() || args.runs_data() || args.runs_standby() {
         let (outcome, meaning) = match args.disks {
             true => (layer3::run_disk_scenario(seed, args.trace), "the managers recovered from every disk fault"),
             false if args.runs_restores() => (
                 layer3::run_restore_scenario(seed, args.trace, args.inject_bug),
                 "the swarm continued with one history",
+            ),
+            false if args.runs_standby() => (
+                layer3::run_standby_scenario(seed, args.trace, args.inject_bug),
+                "the standby always had a complete round",
             ),
             false if args.runs_data() => {
                 (layer3::run_data_scenario(seed, args.trace, args.inject_bug), "every task had its acknowledged rows")
@@ -290,7 +302,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
         }
     });
     let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
-    if args.inject_bug.is_none() && !args.disks && !args.restores && !args.data && !args.expiry {
+    if args.inject_bug.is_none() && !args.disks && !args.restores && !args.data && !args.standby && !args.expiry {
         let coverage = coverage.into_inner().unwrap_or_else(PoisonError::into_inner);
         eprintln!("total {coverage}");
         let count = seeds.end - seeds.start;

@@ -20,7 +20,17 @@ start() {
     timeout 120 sh -c 'until [ -S /run/swarmlite.sock ]; do sleep 0.05; done'
 }
 
+# Ends the daemon, the data path and all containers, and starts the daemon with a new boot ID.
+start_anew() {
+    stop
+    docker ps --quiet | xargs --no-run-if-empty docker kill
+    pkill --ns $$ --nslist mnt --exact swarmlite || true
+    cat /proc/sys/kernel/random/uuid >/proc/sys/kernel/random/boot_id
+    start
+}
+
 case $* in
+    reboot) start_anew </dev/null >>/run/swarmlite.log 2>&1 9>&- & ;;
     show*MainPID*) if is_running; then cat $pid_file; else echo 0; fi ;;
     *is-active*) [ "$*" = "--quiet is-active swarmlite.socket" ] ;;
     stop*swarmlite.service*) stop ;;

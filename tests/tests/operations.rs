@@ -17,6 +17,8 @@ mod deploy;
 mod deploy_servers;
 #[path = "operations/maintenance.rs"]
 mod maintenance;
+#[path = "operations/reboot.rs"]
+mod reboot;
 #[path = "operations/recover.rs"]
 mod recover;
 #[path = "operations/support.rs"]

@@ -33,5 +33,7 @@ mod postgres_ha;
 mod restores;
 #[path = "volumes/safety.rs"]
 mod safety;
+#[path = "volumes/standby.rs"]
+mod standby;
 #[path = "volumes/support.rs"]
 mod support;

@@ -301,8 +301,9 @@ impl Keepers {
     }
 }
 
-/// Removes all keepers of a node that has left its swarm.
+/// Removes all keepers and local copies of a node that has left its swarm.
 pub(crate) async fn remove_all(engine: &dyn Engine, node: &NodeId) -> Result<(), model::VolumeFailure> {
+    engine.keep_captures(&BTreeSet::new());
     for volume in engine.kept_volumes(node.as_str()).await? {
         engine.volume_release(node.as_str(), &volume).await?;
     }

@@ -133,6 +133,7 @@ fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
         | R::ListOfStack { .. } => Vec::new(),
         R::Undelete { volume, copy, .. } => vec![volume, copy],
         R::Inspect { volumes, .. } => volumes.iter().collect(),
+        R::Capture { volumes, .. } => volumes.iter().collect(),
         R::SavePoint { point, .. } => point.volumes.keys().collect(),
         R::Download { downloads, .. } => {
             downloads.iter().filter(|own| own.directory.is_none()).map(|own| &own.staging.name).collect()
@@ -141,6 +142,7 @@ fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
         R::Activate { volume, staging } => vec![volume, &staging.name],
         R::Receive { staging, .. } => vec![&staging.name],
         R::Send { volume, .. }
+        | R::SendCaptured { volume, .. }
         | R::Bind { volume, .. }
         | R::Remove { volume, .. }
         | R::Mark { volume, .. }
@@ -193,6 +195,18 @@ async fn execute(
             }
             Ok(VolumeResponse::Transferred { bytes })
         }
+        VolumeRequest::Capture { standby, token, volumes } => {
+            let (capture, age) = engine.capture(&standby, &token, &volumes).await?;
+            Ok(VolumeResponse::Captured(capture, age))
+        }
+        VolumeRequest::SendCaptured { standby, token, volume, channel } => {
+            let mut connection = transfer::Connection::open(&*context.connector, &channel).await?;
+            let watchdog = connection.watchdog(work);
+            let sent =
+                watchdog.run(engine.send_captured(&standby, &token, &volume, &mut connection.stream, work)).await;
+            connection.close().await;
+            Ok(VolumeResponse::Transferred { bytes: sent? })
+        }
         VolumeRequest::Receive { staging, channel } => {
             staging::verify(engine, &staging).await?;
             let mut connection = transfer::Connection::open(&*context.connector, &channel).await?;
@@ -224,7 +238,8 @@ async fn execute(
             collector::undelete(context, &id, &volume, &copy).await.map(done)
         }
         VolumeRequest::Purge { id } => engine.purge_retired(&id).await.map(done),
-        VolumeRequest::Protect(Protection { volumes, compose_services }) => {
+        VolumeRequest::Protect(Protection { volumes, compose_services, captures }) => {
+            engine.keep_captures(&captures);
             context.takeovers.guard(compose_services);
             Ok(VolumeResponse::Deleted(context.keepers.protect(volumes).await))
         }

@@ -272,6 +272,7 @@ pub static TABLE: &[ApiRoute] = &[
     })),
     // The history comes from a config, so it has the audience of configs.
     read("GET", "/swarmlite/stacks/{id}/history", Plan, |api, r, id| Box::pin(stack_history::list(api, r, id))),
+    write("POST", "/swarmlite/stacks/{id}/failover", Admin, |api, _, id| Box::pin(operations::start_failover(api, id))),
     read("GET", "/swarmlite/stacks/{id}/volumes", Admin, |api, r, id| Box::pin(unrecorded::list(api, r, id))),
     write("DELETE", "/swarmlite/stacks/{id}/volumes", Admin, |api, r, id| Box::pin(unrecorded::remove(api, r, id))),
     read("GET", "/swarmlite/stack-copies", View, |api, r, _| Box::pin(stack_copies::list(api, r))),

@@ -127,7 +127,13 @@ impl Backup {
         let counted = Kind::ALL.iter().filter(|kind| {
             !matches!(
                 kind,
-                Kind::Cluster | Kind::Payload | Kind::Volume | Kind::VolumeOperation | Kind::Image | Kind::MountRecord
+                Kind::Cluster
+                    | Kind::Payload
+                    | Kind::Volume
+                    | Kind::VolumeOperation
+                    | Kind::Image
+                    | Kind::MountRecord
+                    | Kind::Standby
             )
         });
         let kind_name = |kind: &Kind| if *kind == Kind::NetworkAttachment { "attachment" } else { kind.as_str() };

@@ -12,6 +12,7 @@ pub mod protection;
 pub mod reconcile;
 pub mod rollouts;
 pub mod stack_copies;
+pub mod standby;
 pub mod volume_operations;
 
 use seams::Backoff;

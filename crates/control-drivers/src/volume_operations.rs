@@ -4,6 +4,7 @@
 mod calls;
 mod executor;
 
+pub(crate) use calls::round::Rounds;
 pub use executor::{ChannelLease, VolumeExecutor};
 
 use crate::{BACKOFF, MAX_SLEEP, Stopped};
@@ -112,6 +113,7 @@ impl Driver {
                     for delta in &commit.deltas {
                         match delta.after.as_ref().or(delta.before.as_ref()) {
                             Some(Object::Task(_)) => progress = true,
+                            Some(Object::Standby(_)) => {}
                             Some(Object::Node(_) | Object::VolumeOperation(_)) => (objects, progress) = (true, true),
                             _ => objects = true,
                         }

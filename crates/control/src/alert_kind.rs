@@ -70,6 +70,8 @@ pub enum AlertKind {
     CertificateFailing,
     /// A backup failed or is overdue.
     BackupFailing,
+    /// A stack has no recent standby, although it should have one.
+    StandbyFailing,
     /// The last check of the backup repository failed.
     RepositoryCheckFailing,
     /// A restore drill failed or is overdue.
@@ -86,7 +88,7 @@ pub fn one_line(text: &str) -> String {
 
 impl AlertKind {
     /// All kinds, in order.
-    pub const ALL: [AlertKind; 32] = [
+    pub const ALL: [AlertKind; 33] = [
         AlertKind::WebhookFailing,
         AlertKind::StateMismatch,
         AlertKind::QuorumLost,
@@ -117,6 +119,7 @@ impl AlertKind {
         AlertKind::DnsFailing,
         AlertKind::CertificateFailing,
         AlertKind::BackupFailing,
+        AlertKind::StandbyFailing,
         AlertKind::RepositoryCheckFailing,
         AlertKind::DrillFailing,
     ];
@@ -154,6 +157,7 @@ impl AlertKind {
             AlertKind::DnsFailing => "dns-failing",
             AlertKind::CertificateFailing => "certificate-failing",
             AlertKind::BackupFailing => "backup-failing",
+            AlertKind::StandbyFailing => "standby-failing",
             AlertKind::RepositoryCheckFailing => "repository-check-failing",
             AlertKind::DrillFailing => "drill-failing",
         }

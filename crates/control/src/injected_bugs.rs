@@ -19,6 +19,8 @@ pub struct InjectedBugs {
     pub leave_data_silently: BugSwitch,
     /// A volume move commits without the final copy pass.
     pub skip_final_pass: BugSwitch,
+    /// A standby's round overwrites the last complete one.
+    pub overwrite_round: BugSwitch,
     /// The autoscaler increments the spec version when it scales a service, as if the service had been updated.
     pub scale_as_update: BugSwitch,
     /// A canary deployment stops the stable (old) task in each canary's slot without waiting for the promotion.

@@ -9,7 +9,7 @@
 
 use crate::eligibility::is_down;
 use crate::volume_location::{Evidence, node_name, observe, pinned_volumes};
-use model::{Node, OnNodeLoss, Role, Task, VolumeName};
+use model::{Node, OnNodeLoss, Task, VolumeName};
 use store::Snapshot;
 
 /// Returns the task's node if the task is lost there, and its service waits for it.
@@ -37,13 +37,10 @@ pub fn explain(snapshot: &Snapshot, node: &Node) -> String {
     // A host that has joined again has two nodes with its name.
     let is_ambiguous = snapshot.nodes().any(|other| other.id != node.id && node_name(snapshot, &other.id) == name);
     let target = if is_ambiguous { node.id.as_str() } else { name };
-    let demote = match node.spec.role {
-        Role::Manager => format!("`swarmlite node demote {target}` and "),
-        Role::Worker => String::new(),
-    };
+
     format!(
         "waiting for node {name}, which is down and may still run the old task; if the task has stopped, run \
-         {demote}`swarmlite node rm {target}`, or set the label {}=start-empty",
+         `swarmlite node rm {target}`, or set the label {}=start-empty",
         OnNodeLoss::LABEL
     )
 }

@@ -54,6 +54,7 @@ mod setup_services;
 mod stack_copies;
 mod stack_points;
 mod standby;
+mod standby_copies;
 mod stop;
 mod ties;
 mod update;

@@ -358,6 +358,7 @@ fn kind_of(request: &VolumeRequest) -> &'static str {
         VolumeRequest::FindData(_) => "find-data",
         VolumeRequest::Mark { .. } => "mark",
         VolumeRequest::Protect(_) => "protect",
+        VolumeRequest::Capture { .. } | VolumeRequest::SendCaptured { .. } => "round",
         VolumeRequest::ListRetired | VolumeRequest::Undelete { .. } | VolumeRequest::Purge { .. } => "retired",
     }
 }

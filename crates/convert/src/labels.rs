@@ -63,7 +63,13 @@ pub(super) fn extensions(
     let has_traefik_routes = uses_traefik_labels && !mode.is_job() && defines_routes();
     let labels = Labels::new("service", labels);
     labels.check_known(Object::Service)?;
-    labels.one_of(OnNodeLoss::LABEL, &OnNodeLoss::VALUES)?;
+    let on_node_loss = labels.one_of(OnNodeLoss::LABEL, &OnNodeLoss::VALUES)?;
+    if on_node_loss == Some(OnNodeLoss::Failover) && !labels.all.contains_key(model::STACK_LABEL) {
+        return Err(Failure::invalid(format!(
+            "{}=failover applies to a whole stack: deploy the service from a Compose file",
+            OnNodeLoss::LABEL
+        )));
+    }
     labels.one_of(labels::VOLUME_SHARED, &[("true", true), ("false", false)])?;
     ServiceBackup::from_labels(labels.all).map_err(Failure::invalid)?;
     let is_path =

@@ -29,7 +29,7 @@ pub fn asks_for_separate_copies(spec: &docker_api::ServiceSpec) -> bool {
         labels: spec.labels.clone(),
         ..Default::default()
     };
-    bare.labels.retain(|key, _| key == labels::VOLUME_ON_NODE_LOSS);
+    bare.labels.retain(|key, _| [labels::VOLUME_ON_NODE_LOSS, model::STACK_LABEL].contains(&key.as_str()));
     bare.task_template.container_spec = Some(container);
     bare.task_template.placement.clone_from(&spec.task_template.placement);
     service_spec(&Snapshot::default(), bare, None).is_ok_and(|spec| spec.asks_for_separate_copies())

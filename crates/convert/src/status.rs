@@ -171,7 +171,18 @@ impl<'a> Reporter<'a> {
         });
         let written = protection::data_mounts(self.state, services.iter().copied());
         let recoverability = protection::recoverability(self.state, &written, self.now);
+        let losses = protection::node_loss::of_stack(self.state, name, self.now).into_iter().map(|loss| {
+            let (standby_node, standby_at) = loss.standby.unzip();
+            docker_api::NodeLossReport {
+                node: loss.node,
+                cost: loss.cost,
+                remedy: loss.remedy.unwrap_or_default(),
+                standby_node: standby_node.unwrap_or_default(),
+                standby_at: standby_at.map(crate::time),
+            }
+        });
         StackReport {
+            node_losses: losses.collect(),
             mounts: written.iter().map(|mount| mount_report(self.state, mount)).collect(),
             is_recoverable: recoverability.as_ref().map(Result::is_ok),
             recovery_obstacle: recoverability

@@ -232,6 +232,7 @@ fn method(operation: &VolumeOperation) -> &'static str {
         OperationKind::Backup(BackupMethod::Freeze) => "freeze",
         _ => match operation.details.restore_from {
             RestoreFrom::Backup => "",
+            RestoreFrom::StaleCopies(_) if operation.details.standby_time.is_some() => "standby",
             RestoreFrom::StaleCopies(_) => "stale-copy",
             RestoreFrom::Empty => "empty",
         },

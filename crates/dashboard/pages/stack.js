@@ -17,7 +17,7 @@ import { plural, compareNames, formatDuration, formatShortTime, sentence } from 
 /** @typedef {{Name: string, URLs: string[], Ports: string[]}} ServiceReport */
 /** @typedef {{Name: string, BackupHealth: string, BackedUpAt: string | null}} VolumeReport */
 /** @typedef {{Source: string, Omission?: string, Reason?: string}} MountReport */
-/** @typedef {{Name: string, Version: number | null, Outcome: string, Commit: string, DeployedAt: string | null, Services: ServiceReport[], Certificates: import("./routes.js").Certificate[], Volumes: VolumeReport[], Mounts?: MountReport[]}} StackReport */
+/** @typedef {{Name: string, Version: number | null, Outcome: string, Commit: string, DeployedAt: string | null, Services: ServiceReport[], Certificates: import("./routes.js").Certificate[], Volumes: VolumeReport[], Mounts?: MountReport[], NodeLosses?: {Node: string, Cost: string, Remedy?: string}[]}} StackReport */
 /** @typedef {{Stacks: StackReport[], Problems: string[], Warnings?: string[]}} StatusReport */
 
 /** The watch stream omits versions, certificates and backups. */
@@ -150,6 +150,15 @@ function backupLines(report) {
 }
 
 /**
+ * Renders what the loss of each node with the stack's data would cost.
+ * @param {StackReport | undefined} report
+ */
+function lossLines(report) {
+  return (report?.NodeLosses ?? []).map(({ Node: node, Cost: cost, Remedy: remedy }) =>
+    element("div", {}, withCode(`If node ${node} is lost: ${[cost, remedy].filter(Boolean).join("; ")}`)));
+}
+
+/**
  * Shortens lines for a cell of the stack list.
  * @param {HTMLElement[]} lines
  */
@@ -232,7 +241,7 @@ export function stack(main, name) {
   const unsubscribe = swarm.subscribe(draw);
   const stopStatus = watchStatus(name, (status) => {
     const report = status.Stacks.find(({ Name }) => Name === name);
-    const rows = Object.entries({ running: versionLines(report), links: linkLines(report, ownServices()), backups: backupLines(report) });
+    const rows = Object.entries({ running: versionLines(report), links: linkLines(report, ownServices()), backups: backupLines(report), "node loss": lossLines(report) });
     release.hidden = !report;
     patch(facts, ...rows.flatMap(([label, lines]) => (lines.length ? [element("dt", {}, sentence(label)), element("dd", {}, lines)] : [])));
     notes.draw(status);

@@ -129,7 +129,7 @@ pub use stats::{
     NodeStats, ResourceTotals, RouteStats, ServiceStats, Stats, StatsDeployment, StatsHistory, StatsPoint, SwarmStats,
     TaskStats, TrafficStats, UsageStats,
 };
-pub use status::{MountReport, NodeReport, ServiceReport, StackReport, StatusReport, VolumeReport};
+pub use status::{MountReport, NodeLossReport, NodeReport, ServiceReport, StackReport, StatusReport, VolumeReport};
 pub use swarm::{
     CaConfig, ClusterInfo, DispatcherConfig, EncryptionConfig, ExternalCa, InitRequest, JoinRequest, JoinTokens,
     OrchestrationConfig, RaftConfig, Swarm, SwarmSpec, SwarmUpdate, TaskDefaults, UnlockKey,

@@ -48,6 +48,22 @@ bodies! {
         "Recoverable" is_recoverable: Option<bool>, "omit";
         /// The first reason why they cannot.
         "RecoveryObstacle" recovery_obstacle: String, "omit";
+        /// The cost of losing each node that has its volumes.
+        "NodeLosses" node_losses: Vec<NodeLossReport>, "omit";
+    }
+
+    /// The cost to a stack of losing one node.
+    pub struct NodeLossReport {
+        /// The node's hostname.
+        "Node" node: String;
+        /// The downtime, and the writes that would be lost.
+        "Cost" cost: String;
+        /// The step that lowers the cost, or the reason why there is no recent standby.
+        "Remedy" remedy: String, "omit";
+        /// The hostname of the standby's node.
+        "StandbyNode" standby_node: String, "omit";
+        /// The time of the standby's data.
+        "StandbyAt" standby_at: Option<GoTime>, "omit";
     }
 
     /// A place to which services write data.

@@ -2,14 +2,17 @@
 
 use crate::{ContainerPhase, ContainerSummary, EngineError};
 use async_trait::async_trait;
-use model::{BackupPoint, DirectoryStep, Download, Expiry, NewPoint, SavedPoint, VolumeResponse};
-use model::{BackupRepository, CopyPass, VolumeFailure, VolumeName};
+use model::{
+    BackupPoint, BackupRepository, Capture, CopyPass, DirectoryStep, Download, Expiry, NewPoint, SavedPoint, StandbyId,
+    VolumeFailure, VolumeName, VolumeResponse,
+};
 use seams::BoxStream;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// The properties of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -174,6 +177,28 @@ pub trait Volumes: Send + Sync + 'static {
         work: &VolumeWork,
     ) -> Result<SavedPoint, VolumeFailure>;
 
+    /// Brings a standby's local copy to the state that a power cut at one moment would have left. It may freeze the
+    /// writers, like [`Volumes::save_point`]. Also returns the time that has passed since that moment.
+    async fn capture(
+        &self,
+        standby: &StandbyId,
+        token: &str,
+        volumes: &BTreeSet<VolumeName>,
+    ) -> Result<(Capture, Duration), VolumeFailure>;
+
+    /// Like [`Volumes::volume_send`], from a standby's local copy. Fails unless its last capture had this `token`.
+    async fn send_captured(
+        &self,
+        standby: &StandbyId,
+        token: &str,
+        name: &VolumeName,
+        stream: &mut BoxStream,
+        work: &VolumeWork,
+    ) -> Result<u64, VolumeFailure>;
+
+    /// Gives up the local copies of all other standbys.
+    fn keep_captures(&self, standbys: &BTreeSet<StandbyId>);
+
     /// Cleans up after interrupted calls of [`Volumes::save_point`], including those of earlier processes.
     async fn clean_up_frozen_backups(&self) -> Result<(), VolumeFailure> {
         Ok(())
@@ -239,6 +264,11 @@ pub(crate) fn no_such_volume(name: &VolumeName) -> VolumeFailure {
     VolumeFailure::permanent(format!(
         "volume {name} does not exist in the node's engine; if it was removed and has a backup, restore it"
     ))
+}
+
+/// Returns the error for a request to send data that a later capture or a restart has discarded.
+pub(crate) fn capture_is_gone() -> VolumeFailure {
+    VolumeFailure::transient("the local copy of the standby's data has changed during the round")
 }
 
 /// Returns the reason why a volume with this driver cannot be moved or restored. It omits the options, which may

@@ -24,5 +24,6 @@ pub mod protection;
 pub mod route_dns;
 pub mod stack_copies;
 pub mod stack_volumes;
+pub mod standby;
 pub mod volume_operations;
 mod volume_origin;

@@ -23,6 +23,13 @@ pub fn of_nodes(snapshot: &Snapshot) -> BTreeMap<NodeId, Protection> {
         let own = &mut all.entry(node.clone()).or_default().volumes;
         own.extend((own.len() < limits::PROTECTED_VOLUMES_MAX).then(|| name.clone()));
     }
+    for standby in snapshot.standbys() {
+        all.entry(standby.node.clone()).or_default().volumes.extend(standby.all_names().map(|(_, staging)| staging));
+        all.entry(standby.source.clone())
+            .or_default()
+            .captures
+            .extend((!standby.is_closed).then(|| standby.id.clone()));
+    }
     for service in snapshot.services().filter(|service| service.progress.stop.is_none() && !service.shares_data()) {
         if let Some(node) = &service.progress.data.project_node {
             all.entry(node.clone()).or_default().compose_services.insert(service.spec.name.clone());

@@ -31,6 +31,13 @@ declare! {
                 `[USER@]HOST[:PORT]` (set by `node add`)",
             default: "The node's host name",
         }
+        REBOOT = "swarmlite.reboot" {
+            objects: &[Node], value: Text, flag: Flag::None,
+            set_by: Admin, in_copy: NotInStack, in_bundle: Shown,
+            description: "The node's boot ID and earlier availability, while \
+                [`node reboot`](../guides/high-availability.md#reboot-servers) works on it",
+            default: "None",
+        }
         CERTIFICATE = "swarmlite.certificate" {
             objects: &[Secret], value: Text, flag: Flag::None,
             set_by: Admin, in_copy: Removed(Some("the proxy does not serve the certificates in the copy's secrets")),

@@ -134,9 +134,10 @@ declare! {
 
     "Volumes and backups" {
         VOLUME_ON_NODE_LOSS = "swarmlite.volume.on-node-loss" {
-            objects: &[Service], value: Choice(&["wait", "start-empty", "restore"]), flag: Flag::None,
+            objects: &[Service], value: Choice(&["wait", "start-empty", "restore", "failover"]), flag: Flag::None,
             set_by: Writer, in_copy: Custom, in_bundle: Shown,
-            description: "the behavior when the [node of a volume is lost](volumes.md#node-loss). With `wait`, \
+            description: "the behavior when the [node of a volume is lost](volumes.md#node-loss). With `failover`, \
+                          the whole stack has a [standby](standby.md). With `wait`, \
                           a replica [never runs twice](../guides/high-availability.md#never-run-a-task-twice)",
             default: "The swarm's [`volume-on-node-loss` policy](#policy)",
         }

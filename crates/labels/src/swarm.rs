@@ -42,7 +42,7 @@ declare! {
             default: "`swarm`",
         }
         POLICY_VOLUME_ON_NODE_LOSS = "swarmlite.policy.volume-on-node-loss" {
-            objects: &[Swarm], value: Choice(&["wait", "start-empty", "restore"]), flag: Flag::Policy,
+            objects: &[Swarm], value: Choice(&["wait", "start-empty", "restore", "failover"]), flag: Flag::Policy,
             set_by: Admin, in_copy: NotInStack, in_bundle: Shown,
             description: "the value for services without `swarmlite.volume.on-node-loss`",
             default: "`wait`",

@@ -56,6 +56,8 @@ ids! {
     AttachmentId;
     /// The ID of a move, backup or restore of volumes.
     VolumeOperationId;
+    /// The ID of a standby copy.
+    StandbyId;
 }
 
 #[cfg(test)]

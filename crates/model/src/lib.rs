@@ -91,6 +91,7 @@ mod service;
 mod stack_copy;
 mod stack_history;
 mod stale_copy;
+mod standby;
 mod start_fault;
 mod stop;
 mod task;
@@ -153,7 +154,8 @@ pub use history::{Epoch, Forks, History, HistoryMark, Rival};
 pub use host::{Host, HostError};
 pub use host_facts::{EngineRules, FirewallKind, HostFacts, HostFirewall, Opening, ResticState, SystemFacts};
 pub use id::{
-    AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeOperationId,
+    AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, StandbyId, TaskId,
+    VolumeOperationId,
 };
 pub use identity_claim::{CloneRule, DaemonRun, IdentityClaim};
 pub use image::{Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, UnsupportedPlatform, check_platforms, image_key};
@@ -222,6 +224,8 @@ pub use service::{
 pub use stack_copy::{CopiedData, CopiedVolume, CopyPhase, StackCopies, StackCopy};
 pub use stack_history::RecordedImages;
 pub use stale_copy::{Staleness, UnusedCopy, WriteLoss};
+pub use standby::{Capture, CapturedVolume, Round, RoundFailure, RoundFault, Side, Standby};
+
 pub use start_fault::{StartFailures, StartFault};
 pub use stop::{ServiceRestart, ServiceStop, StartOrder, StopCause};
 pub use task::{ContainerStatus, Departure, Failover, Inherited, PortStatus, StopReason, Task, TaskState, TaskStatus};

@@ -20,6 +20,8 @@ pub struct Staleness {
 pub enum WriteLoss {
     /// The policy [`crate::OnNodeLoss::Restore`] restored the backup of this time.
     Restore(Timestamp),
+    /// The services continued from a [`crate::Standby`] whose data was of this time.
+    Standby(Timestamp),
     /// The services started on another node without the data.
     Failover,
     /// The services had moved to the copy in a history that the swarm has given up.

@@ -144,6 +144,8 @@ pub enum OnNodeLoss {
     /// Like `Wait`, but once the node has been down or removed for a while, the volume is restored on another node from
     /// its latest backup.
     Restore,
+    /// Like `Wait`, but the whole stack has a [`crate::Standby`] from which it can continue.
+    Failover,
 }
 
 /// The values that a templated volume name can use before the task has a node.
@@ -292,8 +294,12 @@ impl OnNodeLoss {
     /// The swarm label that sets the default.
     pub const POLICY_LABEL: &str = labels::POLICY_VOLUME_ON_NODE_LOSS;
     /// The values of both labels.
-    pub const VALUES: [(&str, OnNodeLoss); 3] =
-        [("wait", OnNodeLoss::Wait), ("start-empty", OnNodeLoss::StartEmpty), ("restore", OnNodeLoss::Restore)];
+    pub const VALUES: [(&str, OnNodeLoss); 4] = [
+        ("wait", OnNodeLoss::Wait),
+        ("start-empty", OnNodeLoss::StartEmpty),
+        ("restore", OnNodeLoss::Restore),
+        ("failover", OnNodeLoss::Failover),
+    ];
 
     /// The behavior that applies to a service.
     pub fn of(service: &ServiceSpec, cluster: Option<&Cluster>) -> OnNodeLoss {

@@ -82,6 +82,12 @@ pub struct OperationDetails {
     /// For a backup of volumes, the reason why the swarm's state was not saved with them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state_failure: Option<String>,
+    /// For a move to the node of a [`crate::Standby`], the staging volumes of its spare side, which have most of the data.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub staged_in: BTreeMap<VolumeName, VolumeName>,
+    /// For a restore from a standby, the time of its data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby_time: Option<Timestamp>,
 }
 
 /// The rollback that the leader commits while a restore has stopped the stack.

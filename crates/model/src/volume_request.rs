@@ -97,6 +97,27 @@ pub enum VolumeRequest {
         /// The data connection.
         channel: DataChannel,
     },
+    /// Brings a standby's local copy to the state of the volumes at one moment. It freezes their writers, and first waits
+    /// if the last freeze was too recent. Returns [`VolumeResponse::Captured`].
+    Capture {
+        /// The standby.
+        standby: crate::StandbyId,
+        /// Identifies the result.
+        token: String,
+        /// The volumes.
+        volumes: BTreeSet<VolumeName>,
+    },
+    /// Like [`VolumeRequest::Send`], from a standby's local copy. Fails if another capture has changed that.
+    SendCaptured {
+        /// The standby.
+        standby: crate::StandbyId,
+        /// The token of the capture.
+        token: String,
+        /// The volume.
+        volume: VolumeName,
+        /// The data connection.
+        channel: DataChannel,
+    },
     /// Makes a staging volume equal to the sender's volume. Returns [`VolumeResponse::Transferred`] once the data is on
     /// disk.
     Receive {
@@ -239,6 +260,9 @@ pub struct Protection {
     pub volumes: BTreeSet<VolumeName>,
     /// The services that Docker Compose must not start, because the swarm has taken them over.
     pub compose_services: BTreeSet<ServiceName>,
+    /// The standbys whose local copies the node keeps between their rounds.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub captures: BTreeSet<crate::StandbyId>,
 }
 
 /// The kind of a copy pass. A move copies a volume in several passes.
@@ -305,6 +329,8 @@ pub enum VolumeResponse {
     Files(BTreeMap<String, crate::FileVersions>),
     /// The staging volume.
     Staged(StagingVolume),
+    /// The captured data, and the time that has passed since its moment.
+    Captured(crate::Capture, std::time::Duration),
     /// A pass has completed.
     Transferred {
         /// The number of bytes of file content that were transferred.

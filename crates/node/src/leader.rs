@@ -125,6 +125,10 @@ async fn lead(leader: &LeaderParts, term: u64) {
     let drills = || control_drivers::drills::run(store.clone(), env.clock.clone(), env.rand.clone(), bugs);
     let paths = || control_drivers::host_paths::run(store.clone(), env.clock.clone(), leader.volumes.clone());
     let protection = || control_drivers::protection::run(store.clone(), env.clock.clone(), leader.volumes.clone());
+    let standbys = || {
+        let (clock, rand, executor) = (env.clock.clone(), env.rand.clone(), leader.volumes.clone());
+        control_drivers::standby::Driver { store: store.clone(), clock, rand, executor, bugs }.run()
+    };
     let rollouts = || {
         let nodes = Arc::new(crate::agent_calls::RelayedObserver(leader.calls.clone()));
         control_drivers::rollouts::run(store.clone(), env.clock.clone(), env.rand.clone(), nodes, leader.load.clone())
@@ -154,6 +158,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
             restart_on_panic("restore drills", || leader.control.run(drills())),
             restart_on_panic("host paths", || leader.control.run(paths())),
             restart_on_panic("protection of data", || leader.control.run(protection())),
+            restart_on_panic("standbys", || leader.control.run(standbys())),
             restart_on_panic("deployments", || leader.control.run(rollouts())),
             restart_on_panic("leader tasks", duties),
             restart_on_panic("default encryption", || default_encryption::run(&*store, &leader.calls, env)),

@@ -1,4 +1,5 @@
-//! Reaches machines over SSH and turns them into nodes, for `node add`, `node upgrade`, `migrate` and `recover`.
+//! Reaches machines over SSH and turns them into nodes, for `node add`, `node upgrade`, `node reboot`, `migrate` and
+//! `recover`.
 //!
 //! **Owns** SSH sessions and tunnels, the checks of a machine, the choice and verification of its software, firewall
 //! rules, the setup scripts and the order of the steps. A [`Context`] sends the API requests, receives the progress and
@@ -18,6 +19,7 @@ mod facts;
 pub mod firewall;
 mod machine;
 pub mod migrate;
+pub mod reboot;
 pub mod recover;
 pub mod release;
 #[cfg(all(test, target_os = "linux"))]

@@ -136,6 +136,16 @@ impl Machine {
         self.run("restart the daemon", RESTART, &[], b"").await.map(drop)
     }
 
+    /// Starts a reboot.
+    pub(crate) async fn reboot(&self) -> Result<(), CommandError> {
+        const SCRIPT: &str = r#"output=$(systemctl reboot 2>&1) || echo "$output (exit code $?)""#;
+        // The reboot may close the connection first, so only the script's output proves a failure.
+        match self.run("reboot", SCRIPT, &[], b"").await.unwrap_or_default().trim() {
+            "" => Ok(()),
+            reason => Err(self.error(format!("failed to reboot: {reason}"))),
+        }
+    }
+
     /// Runs `swarmlite` on the machine. An error is reported as `failed to {purpose}`.
     pub(crate) async fn swarmlite(
         &self,

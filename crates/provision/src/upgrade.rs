@@ -32,15 +32,15 @@ struct Job<'a> {
 }
 
 /// The swarm's settings that a restart needs. They are read before it, while the swarm is sure to have a quorum.
-struct Settings {
+pub(crate) struct Settings {
     /// Set if the swarm uses autolock.
     unlock_key: Option<UnlockKey>,
     /// How long a restarted node must stay healthy.
-    stable_for: Duration,
+    pub(crate) stable_for: Duration,
 }
 
 impl Settings {
-    async fn read(ctx: &dyn Context) -> Result<Settings, CommandError> {
+    pub(crate) async fn read(ctx: &dyn Context) -> Result<Settings, CommandError> {
         let swarm: Swarm = ctx.client().get("/swarm", &[]).await?;
         let mut unlock_key = None;
         if swarm.spec.encryption_config.auto_lock_managers {
@@ -179,17 +179,16 @@ fn sort(nodes: &mut [Node]) {
 }
 
 /// Returns the nodes in the order of the upgrade.
-async fn sorted_nodes(ctx: &dyn Context) -> Result<Vec<Node>, CommandError> {
+pub(crate) async fn sorted_nodes(ctx: &dyn Context) -> Result<Vec<Node>, CommandError> {
     let mut nodes: Vec<Node> = ctx.client().get("/nodes", &[]).await?;
     sort(&mut nodes);
     Ok(nodes)
 }
 
 /// Fails if the node is unhealthy, because restarting a manager while another manager is down could lose quorum.
-fn require_healthy(node: &Node) -> Result<(), CommandError> {
+pub(crate) fn require_healthy(node: &Node) -> Result<(), CommandError> {
     let Some(problem) = health_problem(node) else { return Ok(()) };
-    let demote = if node.spec.role == "manager" { "`swarmlite node demote` and then " } else { "" };
-    Err(CommandError::text(format!("{problem}: bring the node back, or remove it with {demote}`swarmlite node rm`")))
+    Err(CommandError::text(format!("{problem}: bring the node back, or remove it with `swarmlite node rm`")))
 }
 
 /// Returns the SSH destination from the node's [`SSH_LABEL`] label, falling back to the node's hostname.
@@ -207,8 +206,12 @@ fn wrong_destination(node: &Node, reason: impl std::fmt::Display) -> CommandErro
     ))
 }
 
-/// Inspects a node, and checks that it can be upgraded.
-async fn check(ctx: &dyn Context, node: &Node, user: Option<&str>) -> Result<(Destination, Facts), CommandError> {
+/// Inspects a node, and checks that it can be upgraded or rebooted.
+pub(crate) async fn check(
+    ctx: &dyn Context,
+    node: &Node,
+    user: Option<&str>,
+) -> Result<(Destination, Facts), CommandError> {
     let destination = destination(node, user)?;
     let machine = Machine::connect(ctx, &destination).await.map_err(|error| wrong_destination(node, error))?;
     machine.report(ctx, "checking")?;
@@ -221,7 +224,7 @@ async fn check(ctx: &dyn Context, node: &Node, user: Option<&str>) -> Result<(De
     }
     if facts.daemon_pid.is_none() {
         return Err(machine.error(
-            "the daemon does not run as swarmlite.service: run it as that systemd unit, or upgrade all nodes manually",
+            "the daemon does not run as swarmlite.service: run it as that systemd unit, or maintain all nodes manually",
         ));
     }
     Ok((destination, facts))
@@ -242,7 +245,7 @@ fn plan<'a>(
 }
 
 /// Inspects a machine whose daemon has restarted, and unlocks that if it is a locked manager.
-async fn unlock(ctx: &dyn Context, machine: &Machine, settings: &Settings) -> Result<Facts, CommandError> {
+pub(crate) async fn unlock(ctx: &dyn Context, machine: &Machine, settings: &Settings) -> Result<Facts, CommandError> {
     let restarted = machine.inspect(ctx).await?;
     if let Some(key) = &settings.unlock_key
         && restarted.swarm.as_ref().is_some_and(|swarm| swarm.local_node_state == "locked")
@@ -278,7 +281,7 @@ async fn confirm(
 }
 
 /// Waits until a node has been healthy for `period`. Requests can fail meanwhile, because managers restart.
-async fn wait_until_stable(ctx: &dyn Context, id: &str, period: Duration) -> Result<(), String> {
+pub(crate) async fn wait_until_stable(ctx: &dyn Context, id: &str, period: Duration) -> Result<(), String> {
     let started = Instant::now();
     let mut last_problem = started;
     loop {

@@ -4,8 +4,8 @@ use crate::table::kinds;
 use model::{
     Attachment, AttachmentId, Cluster, ClusterId, Config, ConfigId, Dependency, DependencyId, DependencyKind, Digest,
     Image, Meta, MountRecord, Network, NetworkAttachment, NetworkId, Node, NodeId, Payload, PayloadId, Secret,
-    SecretId, Service, ServiceId, ServiceName, Task, TaskId, UpdateState, Volume, VolumeName, VolumeOperation,
-    VolumeOperationId,
+    SecretId, Service, ServiceId, ServiceName, Standby, StandbyId, Task, TaskId, UpdateState, Volume, VolumeName,
+    VolumeOperation, VolumeOperationId,
 };
 use rpds::RedBlackTreeMapSync as Map;
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,7 @@ kinds! {
     VolumeOperation, VolumeOperationId, "volume operation", volume_operations, volume_operation;
     Image,    Digest,     "image",   images,      image;
     MountRecord, ServiceName, "mount record", mount_records, mount_record;
+    Standby,  StandbyId,  "standby", standbys,    standby;
 }
 
 // === impl Kind ===

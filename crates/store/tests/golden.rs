@@ -32,7 +32,7 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 17] {
+fn samples() -> [Sample; 18] {
     [
         Sample { number: "1", transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: "2", transaction: sample::stated::transaction(), objects: sample::stated::objects() },
@@ -94,6 +94,11 @@ fn samples() -> [Sample; 17] {
             number: "8-restarts",
             transaction: sample::rollouts::transaction(sample::restarts::objects()),
             objects: sample::restarts::objects(),
+        },
+        Sample {
+            number: "8-standbys",
+            transaction: sample::rollouts::transaction(sample::standbys::objects()),
+            objects: sample::standbys::objects(),
         },
     ]
 }

@@ -24,6 +24,8 @@ pub enum Pass {
 pub struct Summary {
     /// The bytes of file content that were transferred.
     pub bytes: u64,
+    /// A hash of the whole copy: its names, content and metadata.
+    pub digest: u128,
 }
 
 /// A message that the receiver answers.

@@ -31,7 +31,8 @@ const PRIVATE: Mode = Mode::RUSR.union(Mode::WUSR);
 ///
 /// `state_dir` holds the index of the copy. It is created if necessary and must be outside `root`. Nothing else may
 /// write to either directory. Each pass adds the block hashes of new and changed files to the index. The hashes take
-/// about 0.3% of the size of those files. After a failed pass, the next one reads all files at both ends, but it still
+/// about 0.3% of the size of those files, and an index that consists mostly of outdated ones is rebuilt.
+/// After a failed pass, the next one reads all files at both ends, but it still
 /// transfers only the differences.
 ///
 /// # Errors
@@ -97,11 +98,11 @@ fn run(root: &Path, state_dir: &Path, lifetime: Lifetime, wire: &mut Wire<'_>, p
                     if digest != receiver.digest.0 {
                         return Err(SyncError::copy_differs());
                     }
-                    receiver.state.commit(&root)?;
+                    receiver.state.commit(&root, pass)?;
                     // Unlock the state directory before replying, because the reply can trigger the next pass, which
                     // needs the lock.
                     drop(receiver.state);
-                    return wire.write(REPLY, &[]).map(|()| receiver.summary);
+                    return wire.write(REPLY, &[]).map(|()| Summary { digest, ..receiver.summary });
                 }
                 Request::Start { .. } | Request::Finish(_) => return Err(unexpected()),
             },

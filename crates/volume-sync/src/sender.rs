@@ -128,7 +128,7 @@ fn run(
         }
     }
     sender.peer.request(&Request::Finish(sender.digest.0))?;
-    Ok(sender.summary)
+    Ok(Summary { digest: sender.digest.0, ..sender.summary })
 }
 
 /// Returns a time that is later than all change times so far, and no later than any that follow.

@@ -6,6 +6,7 @@
 //! changing the copy, and puts a new one in place after the copy is on disk. An interruption or a crash therefore
 //! leaves no index, and the next pass builds one by reading the copy.
 
+use crate::message::Pass;
 use std::fs::{DirBuilder, File};
 use std::io::{BufWriter, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
@@ -27,6 +28,9 @@ const ENTRIES: &str = "entries";
 const NEW_ENTRIES: &str = "entries.new";
 const BLOCKS: &str = "blocks";
 const LINK_TARGETS: &str = "link-targets";
+/// The index is discarded once its block file exceeds this many times the hashes in use, plus [`SLACK_BYTES`].
+const GROWTH_MAX: u64 = 32;
+const SLACK_BYTES: u64 = 1 << 20;
 const WRITE_BUFFER: usize = 64 << 10;
 /// While the index is rebuilt, the sender gets a heartbeat after this many steps. A step is one directory entry or one
 /// read from a file.
@@ -54,6 +58,8 @@ pub(crate) struct State {
     /// The block file, which both indexes share. A pass appends a list of block hashes for each file that changed.
     blocks: BufWriter<File>,
     blocks_length: u64,
+    /// The number of hashes to which the new index refers.
+    used_blocks: u64,
     link_targets: File,
     buffer: Vec<u8>,
 }
@@ -123,6 +129,7 @@ impl State {
             new_entries: BufWriter::with_capacity(WRITE_BUFFER, create_entries(&dir)?),
             blocks: BufWriter::with_capacity(WRITE_BUFFER, blocks),
             blocks_length,
+            used_blocks: 0,
             link_targets: open(&dir, LINK_TARGETS, OFlags::CREATE | OFlags::TRUNC).cannot(WRITE)?,
             buffer: Vec::new(),
             dir,
@@ -130,6 +137,7 @@ impl State {
         };
         if !valid {
             state.rebuild(root, progress, heartbeat)?;
+            state.used_blocks = 0;
         }
         Ok(state)
     }
@@ -184,6 +192,7 @@ impl State {
     }
 
     pub(crate) fn add_record(&mut self, record: &Record) -> Result<()> {
+        self.used_blocks += record.blocks.count;
         self.buffer.clear();
         record.encode(&mut self.buffer);
         self.new_entries.write_all(&self.buffer).cannot(WRITE)
@@ -220,11 +229,17 @@ impl State {
     }
 
     /// Installs the new index. A durable copy is first flushed to disk.
-    pub(crate) fn commit(&mut self, root: &File) -> Result<()> {
+    pub(crate) fn commit(&mut self, root: &File, pass: Pass) -> Result<()> {
         self.blocks.flush().and_then(|()| self.new_entries.flush()).cannot(WRITE)?;
         let entries = self.new_entries.get_ref();
         entries.write_all_at(&header(root, self.blocks_length)?, 0).cannot(WRITE)?;
-        let install = || fs::renameat(&self.dir, NEW_ENTRIES, &self.dir, ENTRIES).cannot(WRITE);
+        // Writers wait for the pass that follows a temporary copy's live one, so that must not have to rebuild the index.
+        let is_bloated = self.blocks_length > SLACK_BYTES + GROWTH_MAX * self.used_blocks * BLOCK_RECORD as u64
+            && (self.lifetime == Lifetime::Durable || pass == Pass::Final);
+        let install = || match is_bloated {
+            true => Ok(()),
+            false => fs::renameat(&self.dir, NEW_ENTRIES, &self.dir, ENTRIES).cannot(WRITE),
+        };
         if self.lifetime == Lifetime::Temporary {
             return install();
         }

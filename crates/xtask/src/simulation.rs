@@ -19,12 +19,13 @@ const LAYER_3_SEEDS: u64 = 13;
 const RESTORE_SEEDS: u64 = 10;
 /// The log, the simulator's flag and the number of random seeds for each scenario. Layer 3 and the deployments have too
 /// few seeds for the simulator to require any event, because a short random range can lack one by chance.
-const RANDOM_RUNS: [(&str, &str, u64); 7] = [
+const RANDOM_RUNS: [(&str, &str, u64); 8] = [
     ("sim-random-2", "--layer=2", LAYER_2_SEEDS / 2),
     ("sim-random-3", "--layer=3", LAYER_3_SEEDS / 2),
     ("sim-random-restores", "--restores", 3 * RESTORE_SEEDS),
     ("sim-random-disks", "--disks", 12),
     ("sim-random-data", "--data", 10),
+    ("sim-random-standby", "--standby", 6),
     ("sim-random-deployments", "--deployments", 3),
     ("sim-random-expiry", "--expiry", 2),
 ];
@@ -57,6 +58,11 @@ pub(crate) fn restores(context: Context) -> StepResult {
 /// Runs the data scenario. Every seed takes each kind of step.
 pub(crate) fn data(context: Context) -> StepResult {
     run_seeds(context, "--data", 0, 2)
+}
+
+/// Runs the standby scenario. Every seed takes each kind of step.
+pub(crate) fn standby(context: Context) -> StepResult {
+    run_seeds(context, "--standby", 0, 1)
 }
 
 /// Runs the deployment scenario. With four seeds, the simulator requires its main events to occur.

@@ -77,6 +77,13 @@ pub(crate) const DEFAULT: &[Step] = &[
     step("sim-layer-3", "simulation of complete nodes", Background, 30, simulation::layer_3),
     step("sim-disks", "simulation of restored, cloned and failing disks", Background, 30, simulation::disks),
     step("sim-data", "simulation of a user who endangers a stack's data", Background, 30, simulation::data),
+    step(
+        "sim-standby",
+        "simulation of a standby's rounds and failovers under faults",
+        Background,
+        30,
+        simulation::standby,
+    ),
 ];
 
 /// The steps that `--all` adds. They are slow, or their result depends on chance or on third-party releases.
@@ -95,12 +102,18 @@ pub(crate) const EXTENDED: &[Step] = &[
     step("copies", "stack copies, restore drills and debugging across nodes", Foreground, 20, |c| {
         on_hosts(c, "volumes", COPY_TESTS)
     }),
-    step("freeze", "restores of four databases from backups under writes", Foreground, 20, freeze),
+    step(
+        "freeze",
+        "real databases continue from backups and standbys that were taken under writes",
+        Foreground,
+        30,
+        freeze,
+    ),
     step("postgres-ha", "the replicated PostgreSQL example loses each machine", Foreground, 30, postgres_ha),
     step("operations", "usage, autoscaling, canaries and alerts under load", Foreground, 20, |c| {
         on_hosts(c, "operations", &skip(&[DEPLOY_TESTS, COMPOSE_TESTS, RECOVER_TESTS].concat()))
     }),
-    step("recover", "the example shop returns after the loss of all servers", Foreground, 30, |c| {
+    step("recover", "projects survive the loss and the reboot of all servers", Foreground, 30, |c| {
         tools::ensure(&[("mmdebstrap", "mmdebstrap")]).map_err(Outcome::failed)?;
         on_hosts(c, "operations", RECOVER_TESTS)
     }),
@@ -148,9 +161,9 @@ const BROWSER_RELEASE_TESTS: &[&str] = &["release::"];
 /// The tests of the `compose` step. The `operations` step skips them.
 const COMPOSE_TESTS: &[&str] = &["compose::"];
 /// The tests of the `recover` step. The `operations` step skips them.
-const RECOVER_TESTS: &[&str] = &["recover::"];
+const RECOVER_TESTS: &[&str] = &["recover::", "reboot::"];
 /// The volume tests of the `freeze` step. The `volumes` step skips them.
-const FREEZE_TESTS: &[&str] = &["freeze::"];
+const FREEZE_TESTS: &[&str] = &["freeze::", "standby::"];
 /// The volume tests of the `postgres-ha` step. The `volumes` step skips them.
 const POSTGRES_HA_TESTS: &[&str] = &["postgres_ha::"];
 /// The migration tests in the `package` test target. The `package` step skips them; see the `migrate` step.

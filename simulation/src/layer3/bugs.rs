@@ -63,11 +63,13 @@ pub enum Bug {
     NeverRegroup,
     /// A node starts a task on a volume whose mark is older than the one that the managers know.
     IgnoreMarks,
+    /// A standby's round overwrites the last complete one.
+    OverwriteRound,
 }
 
 impl Bug {
     /// All injected bugs.
-    pub const ALL: [Bug; 28] = [
+    pub const ALL: [Bug; 29] = [
         Bug::AckBeforeSync,
         Bug::DropChecks,
         Bug::StaleAssignments,
@@ -96,6 +98,7 @@ impl Bug {
         Bug::SkipWitnesses,
         Bug::NeverRegroup,
         Bug::IgnoreMarks,
+        Bug::OverwriteRound,
     ];
 
     /// The bugs that only the restore scenario detects. Each of them selects that scenario.
@@ -135,6 +138,7 @@ impl Bug {
             Bug::SkipWitnesses => "skip-witnesses",
             Bug::NeverRegroup => "never-regroup",
             Bug::IgnoreMarks => "ignore-marks",
+            Bug::OverwriteRound => "overwrite-round",
         }
     }
 
@@ -178,6 +182,7 @@ impl Bug {
             | Bug::SkipWitnesses
             | Bug::NeverRegroup
             | Bug::IgnoreMarks
+            | Bug::OverwriteRound
             | Bug::SkipEncryptionStages
             | Bug::OfferEarly => &[],
         }
@@ -216,6 +221,7 @@ impl Bug {
             Bug::SkipWitnesses => bugs.dispatcher.skip_witnesses = BugSwitch::ON,
             Bug::NeverRegroup => bugs.history.never_regroup = BugSwitch::ON,
             Bug::IgnoreMarks => bugs.agent.ignore_marks = BugSwitch::ON,
+            Bug::OverwriteRound => bugs.control.overwrite_round = BugSwitch::ON,
             Bug::SkipEncryptionStages => bugs.dispatcher.skip_encryption_stages = BugSwitch::ON,
             Bug::OfferEarly => bugs.dispatcher.offer_early = BugSwitch::ON,
         }

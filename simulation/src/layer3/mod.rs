@@ -49,6 +49,6 @@ pub use expiry::run_expiry_scenario;
 pub use faults::{FAULT_KINDS, FaultInjector, FaultKind};
 pub use host::{API_PORT, DaemonSignal, SimHost};
 pub use net::{SimNet, UdpFaults, Uplink};
-pub use restores::{run_data_scenario, run_restore_scenario};
+pub use restores::{run_data_scenario, run_restore_scenario, run_standby_scenario};
 pub use run::{Failure, RunOptions, Summary, run};
 pub use workload_coverage::{WorkloadCoverage, WorkloadEvent};

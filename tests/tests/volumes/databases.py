@@ -6,6 +6,8 @@ A number commits that row. `rows` checks the database's integrity and lists its 
 import glob
 import mmap
 import os
+import pathlib
+import shutil
 import socket
 import socketserver
 import sqlite3
@@ -132,6 +134,56 @@ class MariaDb:
         return self.query("SELECT number FROM shop.numbers")
 
 
+class Postgres:
+    """Stores an upload in a second volume before each row, and speaks the simple query protocol."""
+
+    def __init__(self):
+        programs, user = glob.glob("/packages/usr/lib/postgresql/*/bin")[0], {"user": 999, "group": 999}
+        shutil.copy("/packages/etc/passwd", "/etc/passwd")
+        os.chown("/data", 999, 999)
+        os.chmod("/tmp", 0o1777)
+        if not os.path.exists("/data/pg"):
+            options = "-D /data/pg --auth=trust --no-locale --no-sync --wal-segsize=1"
+            subprocess.run([f"{programs}/initdb", *options.split()], check=True, **user)
+        # The process ID in this file may belong to another process of the new container.
+        for lock in glob.glob("/data/pg/postmaster.pid") + glob.glob("/tmp/.s.PGSQL*"):
+            os.remove(lock)
+        subprocess.Popen([f"{programs}/postgres", *"-D /data/pg -k /tmp -c jit=off -c max_wal_size=16MB".split()], **user)
+        wait_for(self.connect)
+        self.query("CREATE TABLE IF NOT EXISTS numbers (number int PRIMARY KEY, padding text)")
+
+    def connect(self):
+        connection = socket.socket(socket.AF_UNIX)
+        connection.connect("/tmp/.s.PGSQL.5432")
+        self.stream = connection.makefile("rwb")
+        self.exchange(b"", b"\0\3\0\0user\0postgres\0\0")
+
+    def exchange(self, kind, body):
+        self.stream.write(kind + (len(body) + 4).to_bytes(4, "big") + body)
+        self.stream.flush()
+        values = []
+        while (kind := self.stream.read(1)) != b"Z":
+            body = self.stream.read(int.from_bytes(self.stream.read(4), "big") - 4)
+            if kind in (b"", b"E"):
+                raise OSError(body)
+            values += [int(body[6:])] if kind == b"D" else []
+        self.stream.read(5)
+        return values
+
+    def query(self, sql):
+        return self.exchange(b"Q", sql.encode() + b"\0")
+
+    def write(self, number):
+        pathlib.Path(f"/linked/{number}").write_text(PADDING)
+        self.query(f"INSERT INTO numbers VALUES ({number}, '{PADDING}')")
+
+    def rows(self):
+        rows = self.query("SET enable_seqscan = on; SELECT number FROM numbers WHERE length(padding) > 0")
+        assert sorted(rows) == self.query("SET enable_seqscan = off; SELECT number FROM numbers ORDER BY number")
+        assert all(pathlib.Path(f"/linked/{number}").read_text() == PADDING for number in rows)
+        return rows
+
+
 class Handler(socketserver.StreamRequestHandler):
     def handle(self):
         for line in self.rfile:
@@ -151,6 +203,7 @@ database = {
     "mapped": Mapped,
     "redis": Redis,
     "mariadb": MariaDb,
+    "postgres": Postgres,
 }[name]()
 server = socketserver.ThreadingUnixStreamServer(f"{address}.new", Handler)
 # The socket of an earlier container may already have passed the health check, so the name must never be missing.

@@ -22,7 +22,9 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A deployed project with a service for each database.
 pub(crate) struct Databases {
-    dir: tempfile::TempDir,
+    _dir: tempfile::TempDir,
+    /// The directory of the sockets. Its name marks it as no data, so that it ties the project to no node.
+    sockets: PathBuf,
 }
 
 /// Commits the rows 1, 2, 3 and so on, until it is dropped or a request fails.
@@ -47,6 +49,14 @@ fn packages() -> Outcome<PathBuf> {
     })
 }
 
+/// Returns a directory with the files of the PostgreSQL image.
+fn postgres_files() -> Outcome<PathBuf> {
+    let layer = swarmlite_tests::postgres::layer()?;
+    programs::fetch(&format!("postgres-files-{}", image::hash(&layer.display().to_string())), |into| {
+        programs::run(Command::new("tar").arg("-xf").arg(&layer).current_dir(into))
+    })
+}
+
 fn connect(socket: &Path) -> io::Result<BufReader<UnixStream>> {
     let stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT)).map(|()| BufReader::new(stream))
@@ -66,9 +76,16 @@ fn ask(connection: &mut BufReader<UnixStream>, command: &str) -> io::Result<Stri
 impl Databases {
     /// Deploys the databases with these names on the first node, with the backup method `freeze`.
     pub(crate) async fn deploy(cluster: &Cluster, names: &[&str]) -> Outcome<Databases> {
-        image::import_host_programs(&cluster.private_engines[0].api()).await?;
-        let databases = Databases { dir: tempfile::tempdir().map_err(|error| error.to_string())? };
-        let (project, sockets) = (databases.dir.path().join(PROJECT), databases.dir.path().join("sockets"));
+        Databases::deploy_with(cluster, names, &[]).await
+    }
+
+    /// Deploys them on any node, with further labels.
+    pub(crate) async fn deploy_with(cluster: &Cluster, names: &[&str], labels: &[(&str, &str)]) -> Outcome<Databases> {
+        for engine in &cluster.private_engines {
+            image::import_host_programs(&engine.api()).await?;
+        }
+        let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+        let (project, sockets) = (dir.path().join(PROJECT), dir.path().join("all.sock"));
         let script = include_str!("databases.py");
         let (mut services, mut volumes) = (Map::new(), Map::new());
         for name in names {
@@ -76,13 +93,18 @@ impl Databases {
             match *name {
                 "file" => mounts.push("./app.db:/app/app.db".into()),
                 "mapped" => mounts.extend(["mapped:/data".into(), "linked:/linked".into()]),
+                "postgres" => mounts.extend([
+                    "postgres:/data".into(),
+                    "uploads:/linked".into(),
+                    format!("{}:/packages:ro", postgres_files()?.display()),
+                ]),
                 "sqlite" => mounts.push("sqlite:/data".into()),
                 _ => mounts.extend([format!("{name}:/data"), format!("{}:/packages:ro", packages()?.display())]),
             }
             let named =
                 mounts.iter().filter_map(|mount| mount.split(':').next()).filter(|source| !source.contains('/'));
             volumes.extend(named.map(|source| (source.to_owned(), json!({}))));
-            let service = json!({
+            let mut service = json!({
                 "image": image::HOST_PROGRAMS, "command": ["/usr/bin/python3", "-c", script, name], "volumes": mounts,
                 "init": true, "restart": "unless-stopped",
                 // A single failed check would replace the task.
@@ -92,6 +114,7 @@ impl Databases {
                 },
                 "deploy": { "labels": { "swarmlite.backup.method": "freeze", "swarmlite.backup.keep": "all" } },
             });
+            labels.iter().for_each(|(key, value)| service["deploy"]["labels"][key] = (*value).into());
             services.insert((*name).to_owned(), service);
         }
         let write = || {
@@ -101,21 +124,27 @@ impl Databases {
         };
         write().map_err(|error| format!("failed to write the project: {error}"))?;
         Cli::swarmlite().in_dir(project).with_timeout(2 * ANSWER_TIMEOUT).ok(&cluster.nodes[0], &["deploy"]).await?;
-        Ok(databases)
+        Ok(Databases { _dir: dir, sockets })
     }
 
     async fn connect(&self, name: &str) -> Outcome<BufReader<UnixStream>> {
-        let open = || connect(&self.dir.path().join("sockets").join(name)).map_err(|error| error.to_string());
+        let open = || connect(&self.sockets.join(name)).map_err(|error| error.to_string());
         wait::until_sync(&format!("{name} accepts connections"), ANSWER_TIMEOUT, open).await
     }
 
     /// Starts the only writer of a database.
     pub(crate) async fn start_writer(&self, name: &str) -> Outcome<Writer> {
+        self.start_writer_after(name, 0).await
+    }
+
+    /// Like [`Databases::start_writer`], for a database that has this many rows.
+    pub(crate) async fn start_writer_after(&self, name: &str, rows: u64) -> Outcome<Writer> {
         let mut connection = self.connect(name).await?;
-        let (writer, name) = (Writer(Arc::default()), name.to_owned());
+        let (writer, name) =
+            (Writer(Arc::new(Mutex::new(Log { acknowledged: rows, ..Log::default() }))), name.to_owned());
         let log = Arc::downgrade(&writer.0);
         std::thread::spawn(move || {
-            for number in 1_u64.. {
+            for number in rows + 1.. {
                 let started = Instant::now();
                 let result = ask(&mut connection, &number.to_string());
                 let Some(writer) = log.upgrade().map(Writer) else { return };
@@ -156,6 +185,17 @@ impl Writer {
             Log { acknowledged, .. } => Err(format!("the count stays at {acknowledged}")),
         };
         wait::until_sync("the database acknowledges writes", ANSWER_TIMEOUT, check).await?
+    }
+
+    /// Waits until a request has failed, and returns the last acknowledged row.
+    pub(crate) async fn wait_for_end(&self) -> Outcome<u64> {
+        let check = || {
+            Some(self.log())
+                .filter(|log| log.error.is_some())
+                .map(|log| log.acknowledged)
+                .ok_or("it still writes".to_owned())
+        };
+        wait::until_sync("the database has stopped", ANSWER_TIMEOUT, check).await
     }
 
     /// Returns the duration of the slowest request since the last call.

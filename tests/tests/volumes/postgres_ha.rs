@@ -177,7 +177,7 @@ async fn replace_machine(cluster: &mut Cluster, writers: &Writers) -> Outcome<()
     let engine_data = text(&cluster.private_engines[node].api().get("/info").await?["DockerRootDir"]);
     switch_off(cluster, writers, node).await?;
     let (manager, lost) = (&cluster.nodes[0], &cluster.nodes[node]);
-    run(manager, &format!("node demote {}", lost.id)).await?;
+
     run(manager, &format!("node rm {}", lost.id)).await?;
     set_node_loss_policy(cluster, "start-empty").await?;
     for dir in [engine_data.into(), lost.data_dir()] {

@@ -78,13 +78,21 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     Ok(empty())
 }
 
-/// `DELETE /nodes/{id}`
+/// `DELETE /nodes/{id}`. A manager that is down is demoted first. If the request ends there, it can be repeated.
 pub(crate) async fn remove(api: &Api, request: &Request, id: &str) -> Result<Reply, Failure> {
     let (force, mut data) = (request.query.is_on("force"), Vec::new());
+    demote_if_down(api, id).await?;
     let removal = api.change(|state, now| {
         let node = lookup::node(state, id)?;
         data = control::node_data::of_node(state, &node.id);
-        Ok(node::remove(state, node, force, group_of(api, node).as_ref(), now)?)
+        let group = group_of(api, node);
+        // A plan demotes nothing, so it shows the removal that would follow.
+        if api.0.dry_run.is_some() && node::demotion_for_removal(state, node, group.as_ref(), now)?.is_some() {
+            let worker =
+                Node { spec: model::NodeSpec { role: Role::Worker, ..node.spec.clone() }, ..Node::clone(node) };
+            return Ok(node::remove(state, &worker, force, None, now)?);
+        }
+        Ok(node::remove(state, node, force, group.as_ref(), now)?)
     });
     let outcome = removal.await;
     match (outcome, &api.0.dry_run) {
@@ -95,6 +103,24 @@ pub(crate) async fn remove(api: &Api, request: &Request, id: &str) -> Result<Rep
             Ok(empty())
         }
     }
+}
+
+/// Demotes a manager that is down, and waits until it has left the Raft group.
+async fn demote_if_down(api: &Api, id: &str) -> Result<(), Failure> {
+    let state = api.store()?.local();
+    let Some(down) = lookup::node(&state, id).ok().filter(|node| node::is_dead_manager(node)) else { return Ok(()) };
+    check_demotion(api, id).await?;
+    if api.0.dry_run.is_some() {
+        return Ok(());
+    }
+    api.change(|state, now| {
+        let node = lookup::node(state, id)?;
+        let demotion = node::demotion_for_removal(state, node, group_of(api, node).as_ref(), now)?;
+        Ok(demotion.ok_or_else(|| control::change::Rejection::NotDown(node.id.clone()))?)
+    })
+    .await?;
+    let failure = |reason| Failure::new(503, format_args!("the demotion of node {id} is not complete: {reason}"));
+    api.deps().swarm.wait_for_role(&down.id, Role::Worker).await.map_err(failure)
 }
 
 /// Returns the Raft group if the node is a member of it.

@@ -1,6 +1,7 @@
 //! The `swarmlite node` commands, which list, inspect and manage the nodes of a swarm.
 
 mod add;
+mod reboot;
 mod remove;
 mod role_change;
 mod upgrade;
@@ -45,6 +46,8 @@ pub(crate) enum NodeCommand {
     Ps(PsArgs),
     /// Move tasks to less loaded nodes, one task per service at a time
     Rebalance(rebalance::RebalanceArgs),
+    /// Drain and reboot nodes over SSH, one at a time
+    Reboot(reboot::RebootArgs),
     /// Remove one or more nodes from the swarm
     #[command(visible_alias = "remove")]
     Rm(RmArgs),
@@ -119,6 +122,9 @@ pub(crate) struct UpdateArgs {
     role: Option<String>,
     #[command(flatten)]
     plan: PlanFlag,
+    /// With --availability drain, wait until the node's tasks and volumes have left
+    #[arg(long, conflicts_with_all = ["plan", "role"], requires = "availability")]
+    wait: bool,
     /// Node hostname or ID
     node: String,
 }
@@ -143,6 +149,7 @@ pub(crate) async fn run(ctx: &Context, command: NodeCommand) -> Result<(), CliEr
     match command {
         NodeCommand::Add(args) => add::run(ctx, &args).await,
         NodeCommand::Upgrade(args) => upgrade::run(ctx, &args).await,
+        NodeCommand::Reboot(args) => reboot::run(ctx, &args).await,
         NodeCommand::Ls(args) => ls(ctx, &args).await,
         NodeCommand::Inspect(args) => {
             let mut paths = Vec::new();
@@ -373,6 +380,9 @@ async fn change_role(ctx: &Context, args: &RoleChangeArgs, role: &str) -> Result
 }
 
 async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
+    if args.wait && !args.availability.as_ref().is_some_and(|value| value.eq_ignore_ascii_case("drain")) {
+        return Err(CliError::text("--wait waits for the end of a drain: use it with --availability drain"));
+    }
     modify_node(ctx, &args.node, args.plan, args.role.is_some(), |spec| {
         if let Some(role) = &args.role {
             let role = role.to_ascii_lowercase();
@@ -398,6 +408,10 @@ async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
         Ok(true)
     })
     .await?;
+    if args.wait {
+        let node: Node = ctx.client.get(&format!("/nodes/{}", escape(&resolve(ctx, &args.node).await?)), &[]).await?;
+        provision::reboot::wait_until_empty(ctx, &node.id).await?;
+    }
     if args.plan.plan { Ok(()) } else { ctx.line(&args.node) }
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct PolicyFlags {
     /// (default: 1g). Which API a container
     /// reaches through a mounted Docker socket: docker-socket=swarm|engine (Swarmlite's, the default, or Docker
     /// Engine's). Behavior of a task whose volume's node is down or drained:
-    /// volume-on-node-loss=wait|start-empty|restore. Backups: backup-repository=s3:URL, sftp:USER@HOST:PATH or an
+    /// volume-on-node-loss=wait|start-empty|restore|failover. Backups: backup-repository=s3:URL, sftp:USER@HOST:PATH or an
     /// absolute path, backup-secret=SECRET (the credentials). Backups of the swarm's state, not of volumes:
     /// backup-schedule=CRON, backup-keep=last=3,daily=7 or all. Checks of the backup repository:
     /// backup-check=CRON. Disk space: image-cleanup=on|off|DURATION (how long
@@ -304,7 +304,7 @@ mod tests {
             (["--policy", "privileged=yes"], "must be allow or deny"),
             (["--policy", "devices=x"], "comma-separated absolute paths, or *"),
             (["--policy", "docker-socket=docker"], "must be swarm or engine"),
-            (["--policy", "volume-on-node-loss=move"], "must be wait, start-empty or restore"),
+            (["--policy", "volume-on-node-loss=move"], "must be wait, start-empty, restore or failover"),
             (["--policy", "shm-size=x"], "invalid size: 'x'"),
             (["--policy", "image-cleanup=soon"], "must be on, off, or a grace period"),
             (["--policy", "encryption=on"], "must be all or per-network"),

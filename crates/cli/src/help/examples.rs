@@ -89,6 +89,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     ),
     example("node upgrade", "Show which nodes do not yet run the same binary as this client", "--plan"),
     example("node upgrade", "Upgrade all nodes from a package file", "--package swarmlite_0.6.0-1_amd64.deb"),
+    example("node reboot", "Reboot all servers after a kernel update, while the services keep running", "--all"),
     example("node ls", "List only the managers", "--filter role=manager"),
     example(
         "node update",
@@ -115,6 +116,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     ),
     example("stack history", "Show what version 7 changed", "--diff 7 shop"),
     example("stack logs", "Search the last hour of all services", "--since 1h --grep timeout shop"),
+    example("stack failover", "Continue on another node, after the server with the stack's data has died", "shop"),
     example("stack rollback", "Undo the last deployment, and wait for the result", "--wait shop"),
     example("stack rollback", "Show what a return to version 4 would change", "--to 4 --plan shop"),
     example("stack stop", "Take a stack offline, and show visitors your own page", "--page maintenance.html shop"),

@@ -10,6 +10,7 @@ mod directories;
 mod foreign_data;
 mod local_restore;
 mod repository_check;
+pub(super) mod round;
 
 use super::executor::VolumeExecutor;
 use compact::Collect;
@@ -103,7 +104,17 @@ impl Attempt<'_> {
 
     async fn prepare_move(&self, result: &mut PhaseResult) -> Outcome {
         self.require_no_hidden_data().await?;
-        let (source, mut usage) = (self.source()?, self.inspect_source(false, result).await?);
+        let usage = self.movable_usage(false, result).await?;
+        self.stage(usage, result).await
+    }
+
+    /// Returns the sizes of the source's volumes, and the labels of their new copies. Fails if one cannot move.
+    async fn movable_usage(
+        &self,
+        allow_cached: bool,
+        result: &mut PhaseResult,
+    ) -> Outcome<BTreeMap<VolumeName, VolumeUsage>> {
+        let (source, mut usage) = (self.source()?, self.inspect_source(allow_cached, result).await?);
         for (name, usage) in &mut usage {
             // The new copy is the swarm's own, so it does not get the labels of a foreign one.
             if self.snapshot.volume(name).and_then(|volume| volume.copy_on(source)).is_some_and(VolumeCopy::is_foreign)
@@ -114,7 +125,7 @@ impl Attempt<'_> {
         if let Some(reason) = usage.values().find_map(|usage| usage.unsupported.clone()) {
             return Err(VolumeFailure::permanent(reason));
         }
-        self.stage(usage, result).await
+        Ok(usage)
     }
 
     async fn prepare_restore(&self, result: &mut PhaseResult) -> Outcome {
@@ -181,6 +192,10 @@ impl Attempt<'_> {
                 Some(directory) => self.directory_request(name, directory, DirectoryStep::Reuse),
                 None => {
                     let (volume, staging) = (name.clone(), staging_name(self.operation, name));
+                    // A standby's staging volumes are not empty, and the node subtracts only the content of this one.
+                    let is_filled = self.operation.details.staged_in.contains_key(name);
+                    let (required_bytes, required_files) =
+                        if is_filled { (own.bytes, own.files) } else { (required_bytes, required_files) };
                     VolumeRequest::Stage { volume, staging, labels: own.labels, required_bytes, required_files }
                 }
             };

@@ -72,6 +72,25 @@ fn check_demotion(
     Ok(())
 }
 
+/// Returns true if the node is down, and is a manager or has not finished its demotion.
+pub fn is_dead_manager(node: &Node) -> bool {
+    node.status.state == NodeState::Down && (node.spec.role == Role::Manager || node.manager.is_some())
+}
+
+/// Returns the demotion that must precede the removal of a manager that is down.
+///
+/// # Errors
+/// Fails if the swarm would lose its last manager or its quorum.
+pub fn demotion_for_removal(
+    state: &Snapshot,
+    node: &Node,
+    group: Option<&RaftGroup>,
+    now: Timestamp,
+) -> Result<Option<Transaction>, Rejection> {
+    let request = NodeUpdate { version: node.meta.version, spec: NodeSpec { role: Role::Worker, ..node.spec.clone() } };
+    is_dead_manager(node).then(|| update(state, node, request, group, now)).transpose()
+}
+
 /// Removes a node. `force` allows the removal of a ready node. `group` is `None` unless the node is a member of the
 /// Raft group.
 ///

@@ -27,7 +27,13 @@ fn creates(state: &Snapshot, change: &Change) -> bool {
     let id = object.id();
     !matches!(
         id.kind(),
-        Kind::Cluster | Kind::Node | Kind::Task | Kind::Volume | Kind::VolumeOperation | Kind::MountRecord
+        Kind::Cluster
+            | Kind::Node
+            | Kind::Task
+            | Kind::Volume
+            | Kind::VolumeOperation
+            | Kind::MountRecord
+            | Kind::Standby
     ) && state.get(&id).is_none()
 }
 

@@ -114,7 +114,8 @@ fn affected_by_kind(delta: &Delta) -> BTreeSet<ReconcileKey> {
         // A payload is one version of a secret's or config's data. It affects no service by itself: it is written
         // together with its secret or config, and is removed only when it is unused.
         (_, Some(Object::Payload(_))) | (Some(Object::Payload(_)), None) => BTreeSet::new(),
-        (_, Some(Object::MountRecord(_))) | (Some(Object::MountRecord(_)), None) => BTreeSet::new(),
+        (_, Some(Object::MountRecord(_) | Object::Standby(_)))
+        | (Some(Object::MountRecord(_) | Object::Standby(_)), None) => BTreeSet::new(),
         // Tasks may be waiting for nodes that the policy `encryption=all` excluded.
         (Some(Object::Cluster(b)), Some(Object::Cluster(a)))
             if b.encryption != a.encryption && a.encryption == model::EncryptionStage::Off =>

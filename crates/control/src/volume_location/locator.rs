@@ -119,7 +119,9 @@ impl<'a> VolumeLocator<'a> {
         // The data that the service has used before comes first.
         locations.sort_compact_by_key(|location| !location.copy.services.contains(name));
         let target = match on_node_loss(snapshot, service) {
-            OnNodeLoss::Wait | OnNodeLoss::Restore => waiting_target(snapshot, service, spec, &locations),
+            OnNodeLoss::Wait | OnNodeLoss::Restore | OnNodeLoss::Failover => {
+                waiting_target(snapshot, service, spec, &locations)
+            }
             OnNodeLoss::StartEmpty => self.failover_target(name, spec, &locations),
         };
         match &target {
@@ -258,6 +260,9 @@ fn waiting_target(
                 None => format!("{first}, which {state}; {}", restore_notice(service, volume)),
             });
         }
+        Obstacle::Down | Obstacle::Removed if let Some(remedy) = standby_remedy(snapshot, volume, &first.copy.node) => {
+            remedy
+        }
         Obstacle::Down | Obstacle::Removed if has_backup(snapshot, volume) => restore_remedy(snapshot, service, volume),
         Obstacle::Excluded | Obstacle::Paused => format!(", or {}", first.move_remedy()),
         _ => String::new(),
@@ -283,6 +288,14 @@ fn restore_remedy(snapshot: &Snapshot, service: &Service, volume: &VolumeName) -
         None => format!("volume restore {volume}"),
     };
     format!(", or continue from the latest backup, of {time}, with `swarmlite {command}`")
+}
+
+fn standby_remedy(snapshot: &Snapshot, volume: &VolumeName, source: &model::NodeId) -> Option<String> {
+    let usable = snapshot
+        .standbys()
+        .filter(|own| own.source == *source && own.volumes.contains(volume) && !is_down(snapshot.node(&own.node)));
+    let (time, stack) = usable.filter_map(|own| Some((own.usable_round()?.time, &own.stack))).max()?;
+    Some(format!(", or continue from the standby, of {}, with `swarmlite stack failover {stack}`", time.to_utc_text()))
 }
 
 fn has_backup(snapshot: &Snapshot, volume: &VolumeName) -> bool {

@@ -106,7 +106,7 @@ impl<'a> Group<'a> {
     }
 
     /// Adds the volumes and the services of another group.
-    pub(super) fn absorb(&mut self, other: Group<'a>) {
+    pub fn absorb(&mut self, other: Group<'a>) {
         self.volumes.extend(other.volumes);
         self.services.extend(other.services);
         self.unpinned = self.unpinned.take().or(other.unpinned);

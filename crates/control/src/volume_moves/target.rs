@@ -6,8 +6,10 @@ use crate::node_fault;
 use crate::planning::{kept_places, preemption};
 use crate::scheduler::{ClusterView, TaskDistribution, TaskRequirements, unavailable};
 use crate::volume_location::{node_name, required_paths};
-use model::{Node, NodeId, NodeState, Service, UpdateState, Volume, VolumeCopy, VolumeOperation};
+use compact::Collect;
+use model::{Node, NodeId, NodeState, Service, Standby, UpdateState, Volume, VolumeCopy, VolumeOperation};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use store::Snapshot;
 
 /// The number of rejected nodes that an error lists.
@@ -59,7 +61,8 @@ impl<'a> Targets<'a> {
         )))
     }
 
-    /// Returns the suitable node with the fewest tasks. Nodes in `avoid` and failing nodes are the last choice, after
+    /// Returns the node of the volumes' standby, or else the suitable node with the fewest tasks.
+    /// Nodes in `avoid` and failing nodes are the last choice, after
     /// those on which stack copies have reservations.
     ///
     /// A node with an original comes after all others. The operation then fails before it stops a task, unless a user
@@ -77,10 +80,13 @@ impl<'a> Targets<'a> {
         let snapshot = self.snapshot;
         let mut nodes: Vec<_> = snapshot.nodes().filter(|node| Some(&node.id) != self.source).collect();
         let is_avoided = |node: &Node| avoid.contains(&node.id) || node_fault::is_avoided(snapshot, node);
+        let is_of_group =
+            |standby: &&Arc<Standby>| standby.round.is_some() && !standby.volumes.is_disjoint(&self.group.volumes);
+        let with_standby = snapshot.standbys().filter(is_of_group).map(|standby| &standby.node).collect_set();
         nodes.sort_by_cached_key(|node| {
             let has_original = self.volumes.iter().any(|v| v.copy_on(&node.id).is_some_and(VolumeCopy::is_original));
             let load = (self.with_copies.contains(&node.id), self.view.active_on(&node.id));
-            (has_original, is_avoided(node), preferred != Some(&node.id), load)
+            (has_original, is_avoided(node), preferred != Some(&node.id), !with_standby.contains(&node.id), load)
         });
         let mut reasons = Vec::new();
         for node in nodes {

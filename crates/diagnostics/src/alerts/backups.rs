@@ -51,7 +51,11 @@ fn successor(snapshot: &Snapshot, now: Timestamp) -> Option<Condition> {
 
 /// Names the command that brings back each Compose project with data on a lost node, and the age of that data.
 pub(super) fn restore_advice(snapshot: &Snapshot, node: &Node, now: Timestamp) -> String {
+    let failovers = super::standby::advice(snapshot, node, now);
     let advice = |(stack, services): (&str, Vec<&Service>)| {
+        if let Some(failover) = failovers.get(stack) {
+            return Some(failover.clone());
+        }
         let services = Vec::from_iter(services.into_iter().filter(|service| service.progress.data.is_compose));
         let is_there = |service: &Service, name: &VolumeName| {
             snapshot

@@ -1,5 +1,5 @@
 //! The alert rule for volumes whose services continued without their latest writes, after an automatic restore or a
-//! failover. A user's own restore or revert has no alert, because the user has confirmed it.
+//! failover. A user's own restore from a backup, or revert, has no alert, because the user has confirmed it.
 
 use super::condition::{AlertKind, Condition, TEXT_BYTES_MAX};
 use crate::protection::stale_copies::{remove_command, revert_command};
@@ -20,6 +20,9 @@ pub(super) fn condition(snapshot: &Snapshot, volume: &Volume) -> Option<Conditio
     let event = match loss {
         WriteLoss::Restore(backup) => {
             format!("was restored automatically, and its writes from {} to {end} are lost", backup.to_utc_text())
+        }
+        WriteLoss::Standby(round) => {
+            format!("continued from its standby, and its writes from {} to {end} are lost", round.to_utc_text())
         }
         WriteLoss::Failover => format!("started empty on another node, and all its writes until {end} are lost"),
         WriteLoss::Fork => format!("lacks the writes until {end} from a history that the swarm has given up"),

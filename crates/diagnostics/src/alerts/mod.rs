@@ -17,6 +17,7 @@ pub(crate) mod routes;
 mod rules;
 pub mod second_writer;
 pub(crate) mod services;
+mod standby;
 mod status;
 mod threats;
 mod tracker;

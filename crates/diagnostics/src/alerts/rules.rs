@@ -63,6 +63,7 @@ pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, no
     all.extend(backup(None, backup_health::of_state(snapshot, now), delay));
     all.extend(repository_check(snapshot, delay));
     all.extend(super::backups::conditions(snapshot, delay, now));
+    all.extend(super::standby::conditions(snapshot, delay, now));
     for name in snapshot.cluster().into_iter().flat_map(|cluster| cluster.backups.paths.keys()) {
         all.extend(backup(Some(name), backup_health::of_data(snapshot, name, now), delay));
     }

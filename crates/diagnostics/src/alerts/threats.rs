@@ -12,6 +12,7 @@ use store::Snapshot;
 pub struct Dependencies<'a> {
     /// The names of the services, their volumes and the hosts of their certificates.
     subjects: BTreeSet<&'a str>,
+    stacks: BTreeSet<&'a str>,
     /// The names of the managers, and of the nodes that have the services' tasks, data or routes.
     nodes: BTreeSet<&'a str>,
     has_routes: bool,
@@ -25,6 +26,8 @@ impl<'a> Dependencies<'a> {
         subjects: impl Iterator<Item = &'a str>,
     ) -> Dependencies<'a> {
         let subjects = subjects.chain(services.iter().map(|service| service.spec.name.as_str())).collect_set();
+        let stacks =
+            services.iter().filter_map(|own| Some(own.spec.labels.get(model::STACK_LABEL)?.as_str())).collect_set();
         let has_routes = services.iter().any(|s| !s.spec.routes.is_empty() || s.spec.has_traefik_routes);
         let is_proxy = |node: &model::Node| snapshot.cluster().is_some_and(|c| c.spec.policy.is_route_node(node));
         let shared = snapshot.nodes().filter(|node| node.spec.role == Role::Manager || has_routes && is_proxy(node));
@@ -34,7 +37,7 @@ impl<'a> Dependencies<'a> {
         let with_data = copies.filter(|copy| copy.services.iter().any(|name| subjects.contains(name.as_str())));
         let ids = shared.map(|node| &node.id).chain(with_tasks).chain(with_data.map(|copy| &copy.node));
         let nodes = ids.map(|id| node_name(snapshot, id)).collect_set();
-        Dependencies { subjects, nodes, has_routes }
+        Dependencies { subjects, stacks, nodes, has_routes }
     }
 
     /// Returns true if the problem affects the services, or their recovery from the next failure.
@@ -48,6 +51,7 @@ impl<'a> Dependencies<'a> {
             Some(Kind::NodeDown | Kind::DiskFull | Kind::NodeFailing | Kind::NetworkUnavailable)
             | Some(Kind::NodeCertificateExpiring) => self.nodes.contains(subject),
             Some(Kind::BackupFailing) if subject.is_empty() => true,
+            Some(Kind::StandbyFailing) => self.stacks.contains(subject),
             Some(Kind::DnsFailing) if self.has_routes && (subject.is_empty() || self.nodes.contains(subject)) => true,
             _ => self.subjects.contains(subject),
         }

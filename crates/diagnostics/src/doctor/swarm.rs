@@ -274,5 +274,12 @@ fn data_risks(case: &Case<'_>) -> Vec<Finding> {
         let (first, rest) = risk.remedy.split_at(risk.remedy.ceil_char_boundary(1));
         Advice.finding(risk.check, "", &risk.message, &format!("{}{rest}.", first.to_uppercase()))
     };
-    protection::risks(case.snapshot, &mounts).into_iter().map(finding).collect()
+    let stacks = compact::Collect::collect_set(mounts.iter().filter_map(|mount| mount.stack.as_ref()));
+    let losses = stacks.into_iter().flat_map(|stack| {
+        protection::node_loss::of_stack(case.snapshot, stack, case.now).into_iter().filter_map(move |loss| {
+            let message = format!("if node {} is lost, stack {stack} is affected: {}", loss.node, loss.cost);
+            Some(Risk { check: "node-loss", message, remedy: loss.remedy? })
+        })
+    });
+    protection::risks(case.snapshot, &mounts).into_iter().chain(losses).map(finding).collect()
 }

@@ -4,6 +4,7 @@
 //! state and the place of the repository. `stale_copies` describes the data that moves, restores and failovers leave.
 //! The results are [`Risk`]s. Unlike the condition of an alert, a risk is no failure, and a user may have accepted it.
 
+pub mod node_loss;
 mod repository;
 pub mod stale_copies;
 #[cfg(test)]

@@ -106,8 +106,11 @@ pub struct DockerEngine {
     data_dirs: Arc<Mutex<Option<Vec<PathBuf>>>>,
     /// Each backup holds a read lock while it has paused containers.
     freezes: Arc<tokio::sync::RwLock<()>>,
-    /// For the containers that a backup has frozen, the latest Unix time at which that has ended.
-    frozen_until: Arc<Mutex<BTreeMap<String, Duration>>>,
+    /// Held for the duration of a freeze.
+    freezer: Arc<tokio::sync::Mutex<()>>,
+    /// The Unix times of each container's latest freezes.
+    frozen_periods: Arc<Mutex<BTreeMap<String, Vec<std::ops::Range<Duration>>>>>,
+    captures: Arc<volumes::Captures>,
     /// The last point of each series.
     parents: Arc<Mutex<BTreeMap<PointSeries, restic::Parent>>>,
     /// The services that Compose may not start.
@@ -188,7 +191,9 @@ impl DockerEngine {
             logging_probe: Arc::default(),
             data_dirs: Arc::default(),
             freezes: Arc::default(),
-            frozen_until: Arc::default(),
+            freezer: Arc::default(),
+            frozen_periods: Arc::default(),
+            captures: Arc::default(),
             parents: Arc::default(),
             guarded: Arc::default(),
         })
@@ -489,8 +494,11 @@ impl Engine for DockerEngine {
         match self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await {
             Ok(response) => {
                 let non_local_volumes = self.non_local_volumes(&client, observe::named_volumes(&response)).await?;
-                let frozen_until = response.id.as_ref().and_then(|id| self.frozen_until.lock().get(id).copied());
-                Ok(Some(ContainerState { non_local_volumes, ..observe::state_after_freeze(response, frozen_until) }))
+                let frozen = response.id.as_ref().and_then(|id| self.frozen_periods.lock().get(id).cloned());
+                Ok(Some(ContainerState {
+                    non_local_volumes,
+                    ..observe::state_after_freeze(response, &frozen.unwrap_or_default())
+                }))
             }
             Err(EngineError::NotFound(_)) => Ok(None),
             Err(e) => Err(e),

@@ -113,14 +113,22 @@ fn failed_check(probes: &Probes) -> Option<(i64, model::LastLines)> {
     Some((probe.exit_code?, model::LastLines::new(probe.output.as_deref().unwrap_or_default())))
 }
 
-/// Like [`state`], for a container that a backup may have frozen until this Unix time. The engine does not know of the
-/// freeze, so its checks fail meanwhile. Only a later check makes the container unhealthy.
+/// Like [`state`], for a container that was frozen in these periods of Unix time. The engine does not know of a
+/// freeze, so its checks fail meanwhile. A check that was frozen for a quarter of its time does not count. Less is no
+/// excuse, because the long checks of a hung container overlap the freezes of a standby.
 pub(super) fn state_after_freeze(
     response: bollard::models::ContainerInspectResponse,
-    frozen_until: Option<Duration>,
+    frozen_periods: &[std::ops::Range<Duration>],
 ) -> ContainerState {
-    let last_check = || since_epoch(response.state.as_ref()?.health.as_ref()?.log.as_ref()?.last()?.start.as_ref()?);
-    let is_excused = frozen_until.zip(last_check()).is_some_and(|(until, check)| check < until);
+    let last_check = || {
+        let last = response.state.as_ref()?.health.as_ref()?.log.as_ref()?.last()?;
+        Some((since_epoch(last.start.as_ref()?)?, since_epoch(last.end.as_ref()?)?))
+    };
+    let is_excused = last_check().is_some_and(|(start, end)| {
+        let overlapping = frozen_periods.iter().filter(|own| start < own.end && own.start <= end);
+        let frozen = overlapping.map(|own| own.end.min(end).saturating_sub(own.start.max(start))).reduce(|a, b| a + b);
+        frozen.is_some_and(|frozen| frozen * 4 >= end.saturating_sub(start))
+    });
     let mut state = state(response);
     if is_excused && state.health == Health::Unhealthy && state.phase == ContainerPhase::Running {
         state.health = Health::Starting;
@@ -360,11 +368,13 @@ mod tests {
     #[test]
     fn checks_that_failed_during_a_freeze_do_not_count() {
         let json = r#"{"State":{"Status":"running","Health":{"Status":"unhealthy","FailingStreak":4,
-        "Log":[{"Start":"1970-01-01T00:00:10Z","ExitCode":-1}]}}}"#;
-        let health = |until: Option<u64>| {
-            state_after_freeze(serde_json::from_str(json).unwrap(), until.map(Duration::from_secs)).health
+        "Log":[{"Start":"1970-01-01T00:00:10Z","End":"1970-01-01T00:00:12Z","ExitCode":-1}]}}}"#;
+        let health = |starts: &[u64]| {
+            let periods = starts.iter().map(|start| Duration::from_secs(*start)..Duration::from_secs(start + 2));
+            state_after_freeze(serde_json::from_str(json).unwrap(), &Vec::from_iter(periods)).health
         };
-        assert_eq!([Some(11), Some(9), None].map(health), [Health::Starting, Health::Unhealthy, Health::Unhealthy]);
+        assert_eq!([&[9, 30][..], &[11]].map(health), [Health::Starting; 2]);
+        assert_eq!([&[7, 12][..], &[]].map(health), [Health::Unhealthy; 2]);
     }
 
     #[test]

@@ -19,6 +19,8 @@ mod replacement;
 mod retired;
 mod threads;
 
+pub(super) use frozen::capture::Captures;
+
 use super::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, label_filters, observe};
 use crate::volumes::{FreeSpace, check_volume_name, no_such_volume, unsupported_reason};
 use crate::{
@@ -34,6 +36,7 @@ use model::{CopyPass, VolumeFailure, VolumeName};
 use restic::Restic;
 use seams::BoxStream;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use threads::{blocking, restic_writing, sync_failure, transfer};
@@ -406,6 +409,30 @@ impl Volumes for DockerEngine {
         frozen::save(self, access, point, work).await
     }
 
+    async fn capture(
+        &self,
+        standby: &model::StandbyId,
+        token: &str,
+        volumes: &BTreeSet<VolumeName>,
+    ) -> Result<(model::Capture, Duration), VolumeFailure> {
+        self.captures.take(self, standby, token, volumes).await
+    }
+
+    async fn send_captured(
+        &self,
+        standby: &model::StandbyId,
+        token: &str,
+        name: &VolumeName,
+        stream: &mut BoxStream,
+        work: &VolumeWork,
+    ) -> Result<u64, VolumeFailure> {
+        self.captures.send(standby, token, name, stream, work).await
+    }
+
+    fn keep_captures(&self, standbys: &BTreeSet<model::StandbyId>) {
+        self.captures.keep(standbys);
+    }
+
     async fn clean_up_frozen_backups(&self) -> Result<(), VolumeFailure> {
         frozen::clean_up(self).await
     }
@@ -413,7 +440,7 @@ impl Volumes for DockerEngine {
     async fn list_points(
         &self,
         access: RepositoryAccess<'_>,
-        volumes: &std::collections::BTreeSet<VolumeName>,
+        volumes: &BTreeSet<VolumeName>,
     ) -> Result<Vec<BackupPoint>, VolumeFailure> {
         restic(access).list_points(access.repository, volumes).await
     }

@@ -5,7 +5,11 @@
 //! host.
 
 use super::backups::BackupStorage;
-use model::{BackupPoint, Consistency, Download, Expiry, NewPoint, SavedPoint};
+use model::{
+    BackupPoint, Capture, CapturedVolume, Consistency, CopyPass, Download, Expiry, Mount, MountKind, NewPoint,
+    RetiredVolume, SavedPoint, StandbyId, Timestamp, VolumeFailure, VolumeName,
+};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use super::faults::EngineCall;
 use super::{EmbeddedEngine, State, summary};
@@ -17,7 +21,6 @@ use crate::{
 };
 use async_trait::async_trait;
 use compact::Collect;
-use model::{CopyPass, Mount, MountKind, RetiredVolume, Timestamp, VolumeFailure, VolumeName};
 use seams::BoxStream;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -40,6 +43,8 @@ pub(crate) struct VolumeTable {
     unreadable: Option<String>,
     transfer_time: Duration,
     backups: BackupStorage,
+    /// The token and the data of each standby's last capture.
+    captures: BTreeMap<StandbyId, (String, BTreeMap<VolumeName, Vec<String>>)>,
     /// The data of deleted volumes, by ID.
     retired: BTreeMap<String, (RetiredVolume, Vec<String>)>,
 }
@@ -230,6 +235,24 @@ impl EmbeddedEngine {
         self.call(EngineCall::Volume, LATENCY, |s, _| Ok(work(&mut s.volumes))).await?
     }
 
+    /// Sends the writes as length-prefixed JSON. The receiver responds with the number of bytes that differed from its copy.
+    async fn send_writes(
+        &self,
+        writes: Vec<String>,
+        stream: &mut BoxStream,
+        work: &VolumeWork,
+    ) -> Result<u64, VolumeFailure> {
+        self.simulate_transfer(&writes, work).await;
+        let exchange = async {
+            let json = serde_json::to_vec(&writes)?;
+            stream.write_u64(json.len() as u64).await?;
+            stream.write_all(&json).await?;
+            stream.flush().await?;
+            stream.read_u64().await
+        };
+        exchange.await.map_err(connection_failed)
+    }
+
     /// Reports 50% progress, sleeps for `transfer_time`, then reports 100%.
     async fn simulate_transfer(&self, writes: &[String], work: &VolumeWork) {
         work.set_done_bytes(size(writes) / 2);
@@ -404,8 +427,6 @@ impl Volumes for EmbeddedEngine {
         self.volume_call(|table| table.directory(volume).map(drop)).await
     }
 
-    /// Sends the content as length-prefixed JSON. The receiver responds with the number of bytes that differed from its
-    /// copy.
     async fn volume_send(
         &self,
         name: &VolumeName,
@@ -414,15 +435,49 @@ impl Volumes for EmbeddedEngine {
         work: &VolumeWork,
     ) -> Result<u64, VolumeFailure> {
         let writes = self.volume_call(|table| Ok(table.directory(name)?.writes.clone())).await?;
-        self.simulate_transfer(&writes, work).await;
-        let exchange = async {
-            let json = serde_json::to_vec(&writes)?;
-            stream.write_u64(json.len() as u64).await?;
-            stream.write_all(&json).await?;
-            stream.flush().await?;
-            stream.read_u64().await
+        self.send_writes(writes, stream, work).await
+    }
+
+    async fn capture(
+        &self,
+        standby: &StandbyId,
+        token: &str,
+        volumes: &BTreeSet<VolumeName>,
+    ) -> Result<(Capture, Duration), VolumeFailure> {
+        self.volume_call(|table| {
+            let (mut capture, mut contents) = (Capture::default(), BTreeMap::new());
+            for name in volumes {
+                let Directory { id, writes } = table.directory(name)?.clone();
+                let digest = Some(format!("{:x}", BuildHasherDefault::<DefaultHasher>::default().hash_one(&writes)));
+                capture.volumes.insert(
+                    name.clone(),
+                    CapturedVolume { directory_id: id.to_string(), is_empty: writes.is_empty(), digest },
+                );
+                contents.insert(name.clone(), writes);
+            }
+            table.captures.insert(standby.clone(), (token.to_owned(), contents));
+            Ok((capture, Duration::ZERO))
+        })
+        .await
+    }
+
+    async fn send_captured(
+        &self,
+        standby: &StandbyId,
+        token: &str,
+        name: &VolumeName,
+        stream: &mut BoxStream,
+        work: &VolumeWork,
+    ) -> Result<u64, VolumeFailure> {
+        let read = |table: &mut VolumeTable| {
+            let found = table.captures.get(standby).filter(|(own, _)| own == token);
+            found.and_then(|(_, contents)| contents.get(name).cloned()).ok_or_else(crate::volumes::capture_is_gone)
         };
-        exchange.await.map_err(connection_failed)
+        self.send_writes(self.volume_call(read).await?, stream, work).await
+    }
+
+    fn keep_captures(&self, standbys: &BTreeSet<StandbyId>) {
+        self.inner.with(|s, _| s.volumes.captures.retain(|id, _| standbys.contains(id)));
     }
 
     async fn volume_receive(

@@ -72,6 +72,7 @@ impl Scope<'_> {
             | Object::NetworkAttachment(_)
             | Object::Volume(_)
             | Object::MountRecord(_)
+            | Object::Standby(_)
             | Object::VolumeOperation(_) => Err(Denial::needs_admin(format!("change a {} object", object.kind()))),
         }
     }

@@ -43,6 +43,7 @@ impl Scope<'_> {
             !operation.volumes.is_empty() && operation.volumes.keys().all(|volume| self.may_mount(volume))
         });
         objects.extend(operations.cloned().map(Object::from));
+        objects.extend(state.standbys().filter(|standby| self.has_stack(&standby.stack)).cloned().map(Object::from));
         let specs = services.iter().flat_map(|service| service.specs());
         let (mut used, mut names) = (BTreeSet::new(), BTreeSet::new());
         for container in specs.filter_map(|spec| spec.task.container()) {

@@ -27,7 +27,9 @@ pub(super) fn record(
     let left = operation.source.as_ref().map(|source| Staleness {
         used_until: last_use(snapshot, source, operation.stopped_at.unwrap_or(now)),
         has_unique_writes: !is_move,
-        loss: (!is_move && operation.trigger == OperationTrigger::NodeLoss).then_some(loss),
+        loss: (!is_move && operation.trigger == OperationTrigger::NodeLoss)
+            .then_some(loss)
+            .or(operation.details.standby_time.map(WriteLoss::Standby)),
     });
     let is_in_place = operation.source == operation.target;
     let displaced = if is_in_place { left } else { before.copy_on(target).and_then(|copy| copy.staleness) };
@@ -46,6 +48,7 @@ fn restored_time(before: &Volume, operation: &VolumeOperation, target: &NodeId) 
     let name = &before.id;
     backup_name(operation, name).filter(|stored| *stored == name)?;
     match &operation.details.restore_from {
+        _ if operation.details.standby_time.is_some() => operation.details.standby_time,
         RestoreFrom::Backup => Some(operation.volumes.get(name)?.backup.as_ref()?.time),
         RestoreFrom::StaleCopies(copies) => {
             let chosen = before.unused_copies().find(|copy| copy.node == target && Some(copy.name) == copies.get(name));

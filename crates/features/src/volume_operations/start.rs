@@ -501,7 +501,7 @@ pub(super) fn new_operation(
 /// backup. Concurrent requests for the same object therefore conflict, and only one succeeds.
 pub(super) fn create(
     snapshot: &Snapshot,
-    operation: VolumeOperation,
+    mut operation: VolumeOperation,
     now: Timestamp,
 ) -> Result<Started, OperationError> {
     if super::queue::is_backup(&operation) {
@@ -514,6 +514,7 @@ pub(super) fn create(
     for name in operation.volumes.keys() {
         records::write(snapshot, &mut transaction, records::read(snapshot, name));
     }
+    crate::standby::close_for(snapshot, &mut operation, &mut transaction);
     transaction.create(operation.clone());
     Ok(Started { operation, transaction })
 }

@@ -167,7 +167,7 @@ async fn ensure_only_manager(member: &Member) -> Result<(), SwarmError> {
     match tokio::time::timeout(QUORUM_CHECK_TIMEOUT, manager.client.current()).await {
         Ok(Ok(state)) if control::outdated_state::is_reported(&state) => demote_others(member, &manager, &state).await,
         Ok(Ok(_)) => Err(SwarmError::Invalid(
-            "the swarm has a leader and a majority of its managers, so creating a new cluster would leave two swarms that claim the same nodes. Use --force-new-cluster only after quorum is lost; to remove a lost manager, run `node demote` and `node rm`".into(),
+            "the swarm has a leader and a majority of its managers, so creating a new cluster would leave two swarms that claim the same nodes. Use --force-new-cluster only after quorum is lost; to remove a lost manager, run `node rm`".into(),
         )),
         Ok(Err(_)) | Err(_) => Ok(()),
     }

@@ -282,7 +282,8 @@ fn prepare_cluster(state: &Snapshot, mut cluster: Cluster, hosts: &Successors, r
             status.scheduled_until = recovery.started_at;
         }
     }
-    if OnNodeLoss::from_labels(None, Some(&cluster)).unwrap_or(cluster.spec.initial_on_node_loss) != OnNodeLoss::Wait {
+    let policy = OnNodeLoss::from_labels(None, Some(&cluster)).unwrap_or(cluster.spec.initial_on_node_loss);
+    if !matches!(policy, OnNodeLoss::Wait | OnNodeLoss::Failover) {
         let own = cluster.spec.labels.insert(OnNodeLoss::POLICY_LABEL.into(), WAIT.into());
         recovery.swarm_policy = Some(own.unwrap_or_default());
     }

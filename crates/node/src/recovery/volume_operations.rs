@@ -7,7 +7,7 @@ use control::volume_location::{Evidence, observe};
 use model::{OperationKind, OperationOutcome, OperationPhase, Timestamp, VolumeOperation};
 use store::{Snapshot, Transaction};
 
-/// Ends the unfinished operations in the transaction `tx`.
+/// Ends the unfinished operations and closes the standbys, in the transaction `tx`.
 ///
 /// If the cluster was restored from a backup, all operations end immediately. They do not even ask the nodes to clean
 /// up, because the backup can be of any age.
@@ -24,6 +24,11 @@ pub(super) fn end_unfinished(state: &Snapshot, is_restored: bool, now: Timestamp
         } else if let Some(ended) = end(operation, is_restored, now) {
             tx.update(ended);
         }
+    }
+    // The rounds after this state have alternated between both sides, so the recorded one may be half written.
+    for standby in state.standbys() {
+        let round = standby.round.clone().map(|round| model::Round { is_in_doubt: true, ..round });
+        tx.update(model::Standby { round, is_closed: true, ..model::Standby::clone(standby) });
     }
     if is_restored {
         forget_drills(state, tx);

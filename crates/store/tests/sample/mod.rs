@@ -13,6 +13,7 @@ pub(crate) mod points;
 pub(crate) mod release_checks;
 pub(crate) mod restarts;
 pub(crate) mod rollouts;
+pub(crate) mod standbys;
 pub(crate) mod stated;
 pub(crate) mod takeovers;
 pub(crate) mod volumes;

@@ -233,3 +233,22 @@ fn local_copy_keeps_its_index_between_passes() {
     let error = copy(Pass::Live).unwrap_err();
     assert!(!error.is_retryable() && error.to_string().starts_with("on the temporary copy: "), "{error}");
 }
+
+#[test]
+fn index_of_outdated_hashes_is_rebuilt() {
+    let f = Fixture::new();
+    let copy = || crate::copy(&f.source, &f.target, &f.state, Pass::Final, &Progress::new()).unwrap();
+    let index_bytes = || fs::metadata(f.state.join("blocks")).unwrap().len();
+    f.write("kept", vec![1; 80 << 10]);
+    let digest = copy().digest;
+    // Each new file adds 24 KiB of hashes.
+    for round in 0..48 {
+        f.write("table", vec![round + 1; 8 << 20]);
+        assert_ne!(copy().digest, digest);
+    }
+    assert!(index_bytes() > 1 << 20, "{}", index_bytes());
+    fs::remove_file(f.source.join("table")).unwrap();
+    copy();
+    assert_eq!(copy().bytes, 0);
+    assert!(index_bytes() < 1 << 10, "{}", index_bytes());
+}

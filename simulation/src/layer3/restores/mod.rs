@@ -11,9 +11,11 @@ mod lab;
 mod machine;
 mod plan;
 mod recovery;
+mod standby;
 mod volume;
 
 pub use data::run_data_scenario;
+pub use standby::run_standby_scenario;
 
 use super::bugs::Bug;
 use super::clock::set_elapsed;

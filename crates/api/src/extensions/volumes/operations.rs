@@ -96,6 +96,11 @@ pub(crate) async fn start_revert(api: &Api, mut request: Request, name: &str) ->
     .await
 }
 
+/// `POST /swarmlite/stacks/{id}/failover`
+pub(crate) async fn start_failover(api: &Api, stack: &str) -> Result<Reply, Failure> {
+    start(api, |state, id, now| volume_operations::start_failover(state, stack, id, now).map_err(failure)).await
+}
+
 /// Reverts a volume that no task uses, as a takeover requires before its commit.
 pub(crate) async fn revert_and_wait(api: &Api, Revert { volume, node, copy }: &Revert) -> Result<(), Failure> {
     let (store, id) = (api.store()?, new_id(api));

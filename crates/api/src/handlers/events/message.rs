@@ -28,6 +28,7 @@ pub(super) fn has_events(kind: Kind) -> bool {
             | Kind::Volume
             | Kind::Image
             | Kind::MountRecord
+            | Kind::Standby
     )
 }
 

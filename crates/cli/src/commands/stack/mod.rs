@@ -17,6 +17,7 @@ use crate::commands::project_files as files;
 use crate::commands::service::logs::LogFlags;
 use crate::commands::service::stop::{self, Scope};
 use crate::commands::tasks::{self, PsFlags};
+use crate::commands::volume::operation::{self, WaitFlags};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
@@ -32,6 +33,8 @@ pub(crate) enum StackCommand {
     /// Deploy a new stack or update an existing stack
     #[command(visible_alias = "up")]
     Deploy(deploy::StackDeployArgs),
+    /// Continue a stack from its standby, once the lost node with its data is off
+    Failover(StackArgs<WaitFlags>),
     /// List the last versions of a stack, or show what one of them changed
     History(StackArgs<history::HistoryFlags>),
     /// Fetch the logs of all services in the stack
@@ -75,6 +78,10 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
     match command {
         StackCommand::Config(args) => files::config(ctx, &args).await,
         StackCommand::Deploy(args) => deploy::stack_deploy(ctx, &args).await,
+        StackCommand::Failover(args) => {
+            let path = format!("/swarmlite/stacks/{}/failover", crate::client::escape(&args.name(ctx).await?));
+            operation::start(ctx, &path, &serde_json::json!({}), args.flags).await
+        }
         StackCommand::History(args) => history::run(ctx, &args.name(ctx).await?, &args.flags).await,
         StackCommand::Logs(args) => logs::run(ctx, &args.name(ctx).await?, &args.flags).await,
         StackCommand::Ls(args) => list::run(ctx, &args).await,

@@ -172,6 +172,11 @@ fn format_stack(screen: Screen, report: &StatusReport, stack: &StackReport, now:
     });
     parts.extend(Some(String::from_iter(separate)).filter(|lines| !lines.is_empty()));
     parts.extend(stale_copy::table(screen, stack.volumes.iter().flat_map(|volume| &volume.stale_copies), now));
+    let losses = stack.node_losses.iter().map(|loss| {
+        let remedy = if loss.remedy.is_empty() { String::new() } else { format!("; {}", printable(&loss.remedy)) };
+        format!("If node {} is lost: {}{remedy}\n", printable(&loss.node), printable(&loss.cost))
+    });
+    parts.extend(Some(String::from_iter(losses)).filter(|lines| !lines.is_empty()));
     parts.extend(stack.is_recoverable.map(|is_recoverable| {
         let detail = match report.state_backed_up_at.filter(|_| is_recoverable) {
             Some(at) => format!("yes (the swarm's state was backed up {})", ago(at)),

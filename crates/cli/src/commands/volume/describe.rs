@@ -16,6 +16,7 @@ pub(super) fn operation_name(operation: &VolumeOperation) -> String {
         "repository-check" => "check",
         _ if operation.trigger == "return" => "return",
         _ if operation.method == "stale-copy" => "revert",
+        _ if operation.method == "standby" => "failover",
         kind => kind,
     };
     format!("{kind} of {}", subject(operation))
@@ -75,6 +76,12 @@ pub(super) fn success(operation: &VolumeOperation, volumes: &[SwarmVolume], now:
     let (source, target) = (hostname(operation.source.as_ref()), hostname(operation.target.as_ref()));
     let mut lines = match operation.kind.as_str() {
         "move" => vec![format!("Moved {subject} from node {source} to node {target}.")],
+        "restore" if operation.method == "standby" => vec![
+            format!("Switched {subject} to the standby on node {target}."),
+            format!(
+                "Node {source} keeps its data, with the writes after the last round. `swarmlite status` shows their period."
+            ),
+        ],
         "restore" if operation.method == "stale-copy" && !operation.stack.is_empty() => {
             vec![format!("Returned stack {} to its earlier data on node {target}.", operation.stack)]
         }

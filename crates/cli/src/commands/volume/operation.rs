@@ -102,7 +102,7 @@ impl From<VolumeOperation> for Started {
 }
 
 /// Starts an operation on a volume with a `POST` request, and waits for it as the flags specify.
-pub(super) async fn start(ctx: &Context, path: &str, body: &impl Serialize, flags: WaitFlags) -> Result<(), CliError> {
+pub(crate) async fn start(ctx: &Context, path: &str, body: &impl Serialize, flags: WaitFlags) -> Result<(), CliError> {
     if flags.detach {
         let response = ctx.client.post(path, &[], body).await?;
         return wait(ctx, decode(&format!("POST {path}"), &response)?, flags).await.map(drop);

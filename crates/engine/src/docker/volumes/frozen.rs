@@ -7,6 +7,7 @@
 //! **Invariant: a freeze ends at its time limit**, whatever happens to the request, the daemon or the engine (see
 //! [`watchdog`]). **It never waits for the repository.**
 
+pub(in crate::docker) mod capture;
 mod change_times;
 mod claim;
 mod copies;

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use volume_sync::Pass;
+use volume_sync::{Pass, Summary};
 
 /// The maximum number of passes before a freeze.
 const LIVE_PASSES_MAX: usize = 3;
@@ -42,9 +42,9 @@ pub(super) async fn remove_abandoned(area: &Path) -> Result<(), VolumeFailure> {
     blocking(&VolumeWork::default(), remove).await
 }
 
-/// Copies a host path that is a file. It returns 0, because every pass copies all of it.
+/// Copies a host path that is a file. It counts no bytes, because every pass copies all of it.
 #[allow(clippy::disallowed_methods)] // this module is the I/O boundary to the engine's volumes
-fn copy_file(source: &Path, target: &Path, pass: Pass) -> Result<u64, VolumeFailure> {
+fn copy_file(source: &Path, target: &Path, pass: Pass) -> Result<Summary, VolumeFailure> {
     let version = |own: &std::fs::Metadata| (own.ino(), own.len(), own.ctime(), own.ctime_nsec());
     let copy = || {
         let before = source.metadata()?;
@@ -56,7 +56,11 @@ fn copy_file(source: &Path, target: &Path, pass: Pass) -> Result<u64, VolumeFail
         File::open(target)?.set_modified(before.modified()?)?;
         Ok(pass == Pass::Live || version(&source.metadata()?) == version(&before))
     };
-    if copy().map_err(failed("copy", source))? { Ok(0) } else { Err(VolumeFailure::transient("the file has changed")) }
+    if copy().map_err(failed("copy", source))? {
+        Ok(Summary::default())
+    } else {
+        Err(VolumeFailure::transient("the file has changed"))
+    }
 }
 
 impl Copies {
@@ -84,7 +88,7 @@ impl Copies {
             let own = source.to_owned();
             blocking(&self.work, move |_| Ok(sync_file_system(&own))).await?;
             let since = Instant::now();
-            let bytes = self.update(position, source, Pass::Live).await?;
+            let bytes = self.update(position, source, Pass::Live).await?.bytes;
             time = since.elapsed();
             if bytes <= SMALL_PASS_BYTES && (pass > 0 || time <= QUICK_PASS) {
                 break;
@@ -93,9 +97,9 @@ impl Copies {
         Ok(time)
     }
 
-    /// Runs one pass, and returns the number of bytes that it copied. A failure that is not retryable means that the
+    /// Runs one pass. A failure that is not retryable means that the
     /// volume cannot be copied.
-    pub(super) async fn update(&self, position: usize, source: &Path, pass: Pass) -> Result<u64, VolumeFailure> {
+    pub(super) async fn update(&self, position: usize, source: &Path, pass: Pass) -> Result<Summary, VolumeFailure> {
         let (claim, source) = (Arc::clone(&self.claim), source.to_owned());
         let (data, index) = (self.data(position), self.path.join(format!("{position}.index")));
         let copy = blocking(&self.work, move |progress| {
@@ -104,13 +108,11 @@ impl Copies {
             if !source.is_dir() {
                 return copy_file(&source, &data.join(FILE_ENTRY), pass);
             }
-            volume_sync::copy(&source, &data, &index, pass, progress)
-                .map_err(|error| sync_failure(&error))
-                .map(|summary| summary.bytes)
+            volume_sync::copy(&source, &data, &index, pass, progress).map_err(|error| sync_failure(&error))
         });
         tokio::select! {
             biased;
-            bytes = copy => bytes,
+            summary = copy => summary,
             () = self.space_runs_out() => Err(VolumeFailure::permanent("it would fill the disk")),
         }
     }

@@ -39,8 +39,9 @@ const FREEZER_INTERVAL: Duration = Duration::from_millis(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The time after a freeze's limit within which the watchdog has thawed the containers.
 const THAW_SLACK: Duration = Duration::from_secs(1);
-/// How long the end of a container's freeze is remembered. It is longer than the usual intervals of health checks.
+/// How long and how many of a container's freezes are remembered. That covers the usual intervals of health checks.
 const MEMORY: Duration = Duration::from_hours(24);
+const REMEMBERED_MAX: usize = 500;
 
 /// A running or paused container that can write to some of the data.
 #[derive(Debug, Clone)]
@@ -79,6 +80,8 @@ pub(super) struct Freeze<'a> {
     /// Whether a request to pause has no answer, and may still take effect.
     is_in_doubt: bool,
     _turn: OwnedRwLockReadGuard<()>,
+    /// The thaw of another freeze would also end this one.
+    _exclusive: tokio::sync::OwnedMutexGuard<()>,
 }
 
 /// Returns the writers at a moment when a freeze of this `duration` disturbs no health check.
@@ -265,11 +268,16 @@ impl<'a> Freeze<'a> {
         record: Claim,
         limit: Duration,
     ) -> Result<Freeze<'a>, VolumeFailure> {
+        let exclusive = Arc::clone(&engine.freezer).lock_owned().await;
         let turn = Arc::clone(&engine.freezes).read_owned().await;
         {
-            let (now, ends) = (unix_now(), &mut *engine.frozen_until.lock());
-            ends.retain(|_, end| now.saturating_sub(*end) < MEMORY);
-            ends.extend(members.iter().map(|member| (member.id.clone(), now + limit + THAW_SLACK)));
+            let (now, all) = (unix_now(), &mut *engine.frozen_periods.lock());
+            all.retain(|_, periods| periods.last().is_some_and(|last| now.saturating_sub(last.end) < MEMORY));
+            for member in &members {
+                let periods = all.entry(member.id.clone()).or_default();
+                periods.push(now..now + limit + THAW_SLACK);
+                periods.drain(..periods.len().saturating_sub(REMEMBERED_MAX));
+            }
         }
         let (Endpoint::Unix(socket) | Endpoint::Tcp(socket)) = &engine.endpoint;
         let own = || members.iter().filter(|member| !member.is_paused);
@@ -283,7 +291,17 @@ impl<'a> Freeze<'a> {
                  and that the node has `sh`"
             ))
         })?;
-        Ok(Freeze { engine, targets, members, record, watchdog, deadline, is_in_doubt: false, _turn: turn })
+        Ok(Freeze {
+            engine,
+            targets,
+            members,
+            record,
+            watchdog,
+            deadline,
+            is_in_doubt: false,
+            _turn: turn,
+            _exclusive: exclusive,
+        })
     }
 
     /// Returns the members that the freeze has to thaw.
@@ -381,6 +399,13 @@ impl<'a> Freeze<'a> {
         }
         if self.is_in_doubt {
             return Err(failure("a request to pause a container has no answer"));
+        }
+        for member in &self.members {
+            let all = &mut *self.engine.frozen_periods.lock();
+            all.get_mut(&member.id)
+                .and_then(|periods| periods.last_mut())
+                .into_iter()
+                .for_each(|last| last.end = unix_now());
         }
         let Freeze { watchdog, record, .. } = self;
         watchdog.dismiss();

@@ -1,0 +1,151 @@
+//! Tests which standbys of a stack's data exist, and when a failover may use them. The simulation runs their rounds.
+
+use crate::volume_operations::MINUTE;
+use crate::volume_operations_swarm::{Swarm, name, node};
+use diagnostics::protection::node_loss;
+use features::standby::{Work, plan, record_failure, record_round};
+use features::volume_operations::start_failover;
+use model::{
+    Capture, CapturedVolume, NodeState, OnNodeLoss, Round, RoundFault, STACK_LABEL, StagingVolume, Standby, testing,
+};
+use store::Transaction;
+use tokio::time::sleep;
+
+async fn shop(policy: &str) -> Swarm {
+    let swarm = Swarm::start().await;
+    assert_eq!(
+        swarm.create("shop_db", &["rows"], &[(STACK_LABEL, "shop"), (OnNodeLoss::LABEL, policy)]).await,
+        node("a")
+    );
+    swarm
+}
+
+fn work(swarm: &Swarm) -> Work {
+    let snapshot = swarm.snapshot();
+    plan(&snapshot, &|| testing::id(100 + snapshot.index()), swarm.now())
+}
+
+fn current(swarm: &Swarm, standby: &Standby) -> Standby {
+    Standby::clone(swarm.snapshot().standby(&standby.id).unwrap())
+}
+
+/// Creates the one standby that the plan asks for.
+async fn create(swarm: &Swarm) -> Standby {
+    let [new] = <[Standby; 1]>::try_from(work(swarm).new).unwrap();
+    swarm.commit(Transaction::new(swarm.now()).create(new.clone()).clone()).await;
+    current(swarm, &new)
+}
+
+async fn complete_round(swarm: &Swarm, standby: &Standby) {
+    let (standby, now) = (current(swarm, standby), swarm.now());
+    let side = standby.spare_side();
+    let staged = standby
+        .names(side)
+        .into_iter()
+        .map(|(volume, name)| (volume, StagingVolume { name, directory_id: "1".into() }));
+    let round =
+        Round { side, time: now, mark: now, is_in_doubt: false, staged: staged.collect(), capture: Capture::default() };
+    swarm.commit(record_round(&standby, round, now)).await;
+}
+
+fn report(swarm: &Swarm) -> String {
+    let losses = node_loss::of_stack(&swarm.snapshot(), "shop", swarm.now());
+    losses.into_iter().map(|loss| format!("{}; {}", loss.cost, loss.remedy.unwrap_or_default())).collect()
+}
+
+fn refusal(swarm: &Swarm) -> Option<String> {
+    swarm.plan(|state, id, now| start_failover(state, "shop", id, now)).err().map(|error| error.to_string())
+}
+
+#[tokio::test(start_paused = true)]
+async fn stack_without_the_label_is_told_its_cost() {
+    let swarm = shop("wait").await;
+    assert!(work(&swarm).new.is_empty());
+    assert!(report(&swarm).starts_with("down until you act; its data lost"), "{}", report(&swarm));
+    assert!(report(&swarm).ends_with("swarmlite.volume.on-node-loss=failover"), "{}", report(&swarm));
+    swarm.set_state("a", NodeState::Down).await;
+    assert!(refusal(&swarm).unwrap().contains("no service has the label"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn failover_needs_a_round_and_a_lost_node() {
+    let swarm = shop("failover").await;
+    let standby = create(&swarm).await;
+    assert!(report(&swarm).ends_with("the first round is in progress"), "{}", report(&swarm));
+    swarm.set_state("a", NodeState::Down).await;
+    assert!(refusal(&swarm).unwrap().contains("no node that is up has a complete standby"));
+    swarm.set_state("a", NodeState::Ready).await;
+    complete_round(&swarm, &standby).await;
+    assert!(refusal(&swarm).unwrap().contains("no node with its data is down"));
+    for (cause, is_allowed) in [(RoundFault::Data, true), (RoundFault::Other, false)] {
+        swarm.commit(record_failure(&current(&swarm, &standby), "failed", cause, swarm.now())).await;
+        assert_eq!(refusal(&swarm).is_none(), is_allowed);
+    }
+    swarm.set_state("a", NodeState::Down).await;
+    assert_eq!(refusal(&swarm), None);
+    let mut outdated = current(&swarm, &standby);
+    outdated.round.as_mut().unwrap().is_in_doubt = true;
+    swarm.update(outdated).await;
+    assert!(refusal(&swarm).is_some() && work(&swarm).obsolete.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_standby_stays_until_its_successor_is_complete() {
+    let swarm = shop("failover").await;
+    let old = create(&swarm).await;
+    complete_round(&swarm, &old).await;
+    swarm.commit(record_failure(&current(&swarm, &old), "no space", RoundFault::Node, swarm.now())).await;
+    let new = create(&swarm).await;
+    assert_ne!(new.node, old.node);
+    assert_eq!((work(&swarm).active, work(&swarm).obsolete), ([new.id.clone()].into(), [].into()));
+    complete_round(&swarm, &new).await;
+    assert_eq!(work(&swarm).obsolete, [old.id].into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_have_failed_are_tried_again_later() {
+    let swarm = shop("failover").await;
+    for _ in ["b", "c"] {
+        swarm.commit(record_failure(&create(&swarm).await, "no space", RoundFault::Node, swarm.now())).await;
+    }
+    assert!(work(&swarm).new.is_empty() && work(&swarm).active.is_empty() && work(&swarm).obsolete.is_empty());
+    assert!(report(&swarm).ends_with("it has no standby: no space"), "{}", report(&swarm));
+    sleep(11 * MINUTE).await;
+    assert_eq!(work(&swarm).active.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_outlasts_its_label_only_while_it_may_be_the_last_copy() {
+    let swarm = shop("failover").await;
+    let standby = create(&swarm).await;
+    complete_round(&swarm, &standby).await;
+    swarm.set_state("a", NodeState::Down).await;
+    let mut service = swarm.service("shop_db");
+    service.spec.labels.remove(OnNodeLoss::LABEL);
+    swarm.update(service).await;
+    assert!(work(&swarm).obsolete.is_empty());
+    swarm.set_state("a", NodeState::Ready).await;
+    assert_eq!(work(&swarm).obsolete, [standby.id].into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_follows_a_host_that_has_joined_again() {
+    let swarm = shop("failover").await;
+    let standby = create(&swarm).await;
+    complete_round(&swarm, &standby).await;
+    swarm.update(Standby { source: testing::id(99), ..current(&swarm, &standby) }).await;
+    let successor = create(&swarm).await;
+    assert!(work(&swarm).obsolete.is_empty());
+    swarm.commit(record_failure(&successor, "the volume is missing", RoundFault::Data, swarm.now())).await;
+    assert_eq!(refusal(&swarm), None);
+}
+
+#[test]
+fn only_an_empty_new_directory_counts_as_vanished_data() {
+    let capture = |directory_id: &str, is_empty| Capture {
+        volumes: [(name("rows"), CapturedVolume { directory_id: directory_id.into(), is_empty, digest: None })].into(),
+        ..Capture::default()
+    };
+    let has_vanished = |(id, is_empty)| capture(id, is_empty).vanished_since(&capture("1", false)).is_some();
+    assert_eq!([("2", true), ("1", true), ("2", false)].map(has_vanished), [true, false, false]);
+}
