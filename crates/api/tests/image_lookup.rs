@@ -220,7 +220,10 @@ async fn rebuild_names_the_services_of_the_earlier_build() {
     let mut ids: Vec<String> = Vec::new();
     for (build, image) in [("old", "app:1"), ("new", "app:1"), ("other", "dead:1")] {
         ids.push(create(&world, build, image, "").await);
-        engine.containers.lock().push(json!({"ImageID": build, "Labels": {"com.docker.swarm.service.id": ids.last()}}));
+        engine
+            .containers
+            .lock()
+            .push(json!({"ImageID": build, "State": "running", "Labels": {"com.docker.swarm.service.id": ids.last()}}));
     }
     let results = resolve(&world, "shop", &[("app:1", ""), ("dead:1", "")]).await;
     assert_eq!(results[0].rebuilt_for, ids[..1]);

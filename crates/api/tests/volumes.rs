@@ -26,7 +26,7 @@ async fn on_node_loss_label_is_validated() {
     let world = manager().await;
     let mut spec = database();
     spec["Labels"] = json!({"swarmlite.volume.on-node-loss": "move"});
-    assert!(world.post("/services/create", &spec).await.message().contains("start-empty or restore"));
+    assert!(world.post("/services/create", &spec).await.message().contains("restore or failover"));
     spec["Labels"] = json!({"swarmlite.volume.on-node-loss": "start-empty"});
     assert_eq!(world.post("/services/create", &spec).await.ok(201).json()["Warnings"], Value::Null);
 }

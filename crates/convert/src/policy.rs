@@ -291,7 +291,7 @@ mod tests {
             (POLICY_DEVICES, "/dev/../etc", "expected * or a list of at most 64 device paths"),
             (POLICY_SHM_SIZE, "0", "expected a maximum size"),
             (POLICY_DOCKER_SOCKET, "deny", "expected swarm or engine"),
-            (OnNodeLoss::POLICY_LABEL, "move", "start-empty or restore"),
+            (OnNodeLoss::POLICY_LABEL, "move", "restore or failover"),
             (POLICY_IMAGE_CLEANUP, "0s", "expected on, off, or a grace period"),
             (StackCopy::DOMAIN_LABEL, "https://preview.example.org", "expected a domain in lowercase"),
             (POLICY_ENCRYPTION, "on", "expected all or per-network"),

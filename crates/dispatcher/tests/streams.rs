@@ -60,7 +60,7 @@ async fn node_gets_complete_set_then_changes() {
     manager.remove(10).await;
     let third = next(&mut stream).await;
     assert_eq!((put(&third), removed(&third), third.follows), (vec![14], vec![10], second.position));
-    assert_eq!(quiet.elapsed(), Duration::from_millis(100));
+    assert_eq!(quiet.elapsed(), Duration::from_millis(20));
     assert!(third.position.unwrap().index >= index + 3);
 }
 

@@ -21,8 +21,11 @@ async fn errors_of_all_attempts(team: &Team, patch: Value, keys: Value) -> Vec<S
     responses.extend([ci.update("services", &spec, "").await, ci.update("services", &spec, "plan=1").await]);
     root.update("services", &spec, "").await.ok(200);
     root.update("services", &plain, "").await.ok(200);
-    // A service may return to an image that an administrator chose for it.
-    if spec["TaskTemplate"]["ContainerSpec"]["Image"].as_str().is_none_or(|image| image == "nginx:1.25") {
+    // A service may return to an image or a container name that an administrator chose for it.
+    let container = &spec["TaskTemplate"]["ContainerSpec"];
+    if container["Image"].as_str().is_none_or(|image| image == "nginx:1.25")
+        && container["Labels"]["swarmlite.container-name"].is_null()
+    {
         responses.push(ci.update("services", &plain, "rollback=previous").await);
     }
     root.delete("/services/shop_x").await.ok(200);
