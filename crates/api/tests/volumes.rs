@@ -27,6 +27,13 @@ async fn on_node_loss_label_is_validated() {
     let mut spec = database();
     spec["Labels"] = json!({"swarmlite.volume.on-node-loss": "move"});
     assert!(world.post("/services/create", &spec).await.message().contains("restore or failover"));
+    spec["Labels"] = json!({ "swarmlite.volume.on-node-loss": "failover" });
+    assert!(world.post("/services/create", &spec).await.message().contains("applies to a whole stack"));
+    let options = json!({ "Labels": spec["Labels"].take() });
+    spec["TaskTemplate"]["ContainerSpec"]["Mounts"] =
+        json!([{ "Type": "volume", "Source": "rows", "Target": "/data", "VolumeOptions": options }]);
+    spec["Labels"] = json!({});
+    assert!(world.post("/services/create", &spec).await.message().contains("move it to a service"));
     spec["Labels"] = json!({"swarmlite.volume.on-node-loss": "start-empty"});
     assert_eq!(world.post("/services/create", &spec).await.ok(201).json()["Warnings"], Value::Null);
 }

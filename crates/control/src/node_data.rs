@@ -22,7 +22,7 @@ pub fn of_node(snapshot: &Snapshot, node: &NodeId) -> Vec<String> {
     let (mut volumes, mut others) = (Places::new(), Places::new());
     for volume in names.iter().map(|name| observe(snapshot, name, Evidence::Started)) {
         if let Some(copy) = volume.copies.iter().find(|copy| copy.node == *node && !copy.services.is_empty()) {
-            volumes.insert(describe_copy(&volume, copy), copy.services.clone());
+            volumes.insert(describe_copy(snapshot, &volume, copy), copy.services.clone());
         }
     }
     let mut add = |task: &Task, place: String| others.entry(place).or_default().insert(task.service_name.clone());
@@ -71,14 +71,22 @@ fn latest<'a>(tasks: impl Iterator<Item = &'a Task>) -> Vec<&'a Task> {
     started
 }
 
-fn describe_copy(volume: &Volume, copy: &VolumeCopy) -> String {
+fn describe_copy(snapshot: &Snapshot, volume: &Volume, copy: &VolumeCopy) -> String {
     let place = match (&copy.origin, &volume.anonymous) {
         (CopyOrigin::Directory(path), _) => format!(" in {path}"),
         (_, Some(mount)) => format!(" at {}", mount.path),
         _ => String::new(),
     };
     let backup = if volume.backup.last_success.is_some() { "a" } else { "no" };
-    format!("the only current copy of volume {}{place}, which has {backup} backup", volume.id)
+    let mut standbys = snapshot.standbys().filter(|own| own.source == copy.node && own.volumes.contains(&volume.id));
+    let standby = standbys
+        .find(|own| own.usable_round().is_some())
+        .map(|own| format!(" and a standby for `swarmlite stack failover {}`", own.stack));
+    format!(
+        "the only current copy of volume {}{place}, which has {backup} backup{}",
+        volume.id,
+        standby.unwrap_or_default()
+    )
 }
 
 fn describe_path(path: &str) -> String {

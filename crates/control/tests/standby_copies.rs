@@ -76,7 +76,7 @@ async fn failover_needs_a_round_and_a_lost_node() {
     assert!(refusal(&swarm).unwrap().contains("no node that is up has a complete standby"));
     swarm.set_state("a", NodeState::Ready).await;
     complete_round(&swarm, &standby).await;
-    assert!(refusal(&swarm).unwrap().contains("no node with its data is down"));
+    assert!(refusal(&swarm).unwrap().contains("its data is on node a, which is not down"));
     for (cause, is_allowed) in [(RoundFault::Data, true), (RoundFault::Other, false)] {
         swarm.commit(record_failure(&current(&swarm, &standby), "failed", cause, swarm.now())).await;
         assert_eq!(refusal(&swarm).is_none(), is_allowed);

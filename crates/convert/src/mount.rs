@@ -20,6 +20,12 @@ pub(super) fn mount_in(m: docker_api::Mount) -> Result<Mount, Failure> {
     check(&m, kind)?;
     let bind = normalize_bind_options(m.bind_options.unwrap_or_default());
     let volume = m.volume_options.unwrap_or_default();
+    if volume.labels.get(labels::VOLUME_ON_NODE_LOSS).is_some_and(|value| value == "failover") {
+        let (label, name) = (labels::VOLUME_ON_NODE_LOSS, &m.source);
+        return Err(Failure::invalid(format!(
+            "the label {label} has no effect on volume {name:.128}: move it to a service"
+        )));
+    }
     let driver = volume.driver_config.unwrap_or_default();
     let tmpfs = m.tmpfs_options.unwrap_or_default();
     Ok(Mount {

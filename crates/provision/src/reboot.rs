@@ -170,6 +170,13 @@ async fn update(ctx: &dyn Context, id: &str, change: impl Fn(&mut NodeSpec)) -> 
 
 /// Waits until a drained node has no task, and no volume that a service uses.
 pub async fn wait_until_empty(ctx: &dyn Context, id: &str) -> Result<(), CommandError> {
+    let node: Node = ctx.client().get(&format!("/nodes/{id}"), &[]).await?;
+    if node.status.state == "down" {
+        let name = node.description.hostname;
+        return Err(CommandError::text(format!(
+            "node {name} is down, so no data can leave it: see `swarmlite status`"
+        )));
+    }
     wait_until_drained(ctx, id).await?;
     let has_no_data = async || {
         let volumes: Vec<SwarmVolume> = ctx.client().get("/swarmlite/volumes", &[]).await?;

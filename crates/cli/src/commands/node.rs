@@ -411,6 +411,7 @@ async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
     if args.wait {
         let node: Node = ctx.client.get(&format!("/nodes/{}", escape(&resolve(ctx, &args.node).await?)), &[]).await?;
         provision::reboot::wait_until_empty(ctx, &node.id).await?;
+        ctx.note("All tasks and volumes have left the node.");
     }
     if args.plan.plan { Ok(()) } else { ctx.line(&args.node) }
 }

@@ -1,6 +1,7 @@
 //! Tells what the loss of a node would cost each stack that has data on it.
 
 use control::change::stop::services_of;
+use control::eligibility::is_down;
 use control::volume_location::{node_name, on_node_loss};
 use features::backup_scope::status_of;
 use features::standby::{self, Need};
@@ -41,7 +42,9 @@ pub fn of_stack(snapshot: &Snapshot, stack: &str, now: Timestamp) -> Vec<NodeLos
     }
     let is_wanted = standby::is_wanted(snapshot, &services);
     let describe = |need: Need<'_>| {
-        let best = standby::best(snapshot, &need).filter(|_| need.obstacle.is_none());
+        let best =
+            standby::best(snapshot, &need) // Without the label, a standby is about to be deleted, unless its source is down.
+                .filter(|_| need.obstacle.is_none() && (is_wanted || is_down(snapshot.node(&need.source))));
         let standby = best.and_then(|own| Some((node_name(snapshot, &own.node).to_owned(), own.round.as_ref()?.time)));
         let cost = match &standby {
             Some((node, time)) => format!(

@@ -33,9 +33,14 @@ pub fn start_failover(
     let Some(need) =
         needs.iter().find(|need| is_down(snapshot.node(&need.source))).or_else(|| needs.iter().find(is_failing))
     else {
-        return Err(refuse(
-            "no node with its data is down; to leave a node without losing any writes, drain that node".to_owned(),
-        ));
+        let hosts = Vec::from_iter(needs.iter().map(|need| node_name(snapshot, &need.source))).join(" and node ");
+        return Err(refuse(match hosts.is_empty() {
+            true => "it has no volumes on a node".to_owned(),
+            false => format!(
+                "its data is on node {hosts}, which is not down; if that has only just failed, try again in a few seconds, and to \
+         leave it without losing any writes, drain it"
+            ),
+        }));
     };
     let (standby, round) = best(snapshot, need).and_then(|own| Some((own, own.round.as_ref()?))).ok_or_else(|| {
         let reason = match is_wanted(snapshot, &services) {

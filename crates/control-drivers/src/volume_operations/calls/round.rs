@@ -40,7 +40,8 @@ fn as_move(standby: &Standby, side: Side) -> VolumeOperation {
         id: standby.fence_id(),
         meta: standby.meta.clone(),
         kind: OperationKind::Move,
-        trigger: OperationTrigger::NodeLoss,
+        // A user starts the failover, which may therefore return to the node of an adopted original.
+        trigger: OperationTrigger::User,
         volumes: standby.volumes.iter().map(|name| (name.clone(), Default::default())).collect_map(),
         source: Some(standby.source.clone()),
         target: Some(standby.node.clone()),
