@@ -34,6 +34,7 @@ async fn on_node_loss_label_is_validated() {
         json!([{ "Type": "volume", "Source": "rows", "Target": "/data", "VolumeOptions": options }]);
     spec["Labels"] = json!({});
     assert!(world.post("/services/create", &spec).await.message().contains("move it to a service"));
+    spec = database();
     spec["Labels"] = json!({"swarmlite.volume.on-node-loss": "start-empty"});
     assert_eq!(world.post("/services/create", &spec).await.ok(201).json()["Warnings"], Value::Null);
 }

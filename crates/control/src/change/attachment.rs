@@ -165,8 +165,9 @@ fn validate_reported(state: &Snapshot, node: &NodeId, reported: &ReportedAttachm
     (!attachment.addresses.is_empty()).then_some(attachment)
 }
 
-/// Makes the transaction check that each newly claimed address is still free at commit time.
+/// Makes the transaction check that the network still exists at commit time, and that each newly claimed address is free.
 fn add_address_checks(state: &Snapshot, attachment: &Attachment, tx: &mut Transaction) {
+    tx.check(Check::Exists { id: (&attachment.network).into() });
     for address in attachment.addresses.iter().map(IpNet::addr).filter(|a| !state.is_held(&attachment.network, *a)) {
         tx.check(Check::AddressFree { network: attachment.network.clone(), address });
     }

@@ -91,6 +91,9 @@ pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Tra
     check_unused(state, network)?;
     let (id, mut tx) = (ObjectId::from(&network.id), Transaction::new(now));
     tx.check(Check::Unreferenced { id: id.clone() });
+    for unclaimed in state.users_of(&id).filter(|user| is_unclaimed(state, network, user)) {
+        tx.changes.push(store::Change::Remove(unclaimed.clone()));
+    }
     tx.remove(id, network.meta.version);
     Ok(tx)
 }
@@ -109,6 +112,13 @@ pub fn prepare_removal(state: &Snapshot, network: &Network, now: Timestamp) -> R
     Ok(tx)
 }
 
+/// Returns true for an attachment to a project's network for which the node has found no container. It is usually the
+/// address of a task that a power cut has ended.
+fn is_unclaimed(state: &Snapshot, network: &Network, user: &ObjectId) -> bool {
+    let ObjectId::NetworkAttachment(id) = user else { return false };
+    !network.spec.attachable && state.attachment(id).is_some_and(|attachment| attachment.container.is_none())
+}
+
 fn check_unused(state: &Snapshot, network: &Network) -> Result<(), Rejection> {
     if let Some(user) = state.services().find(|s| network.spec.ingress && s.needs_ingress()) {
         return Err(Rejection::IngressInUse(user.id.clone()));
@@ -118,7 +128,7 @@ fn check_unused(state: &Snapshot, network: &Network) -> Result<(), Rejection> {
     // shut down.
     let blocks_removal = |user: &&ObjectId| match user {
         ObjectId::Task(id) => state.task(id).is_some_and(|t| t.is_active() && state.service(&t.service_id).is_some()),
-        _ => true,
+        user => !is_unclaimed(state, network, user),
     };
     if let Some(by) = state
         .users_of(&id)

@@ -104,7 +104,10 @@ pub(super) fn service(
         |label: &str| label.starts_with(labels::BACKUP_PREFIX) || label.starts_with(labels::VOLUME_PREFIX);
     if is_compose {
         // Compose users know only `labels`. On the container, a changed route would also restart the tasks.
-        let is_for_service = |label: &str| protects_data(label) || label.starts_with(labels::ROUTE);
+        let is_for_service = |label: &str| {
+            protects_data(label)
+                || [labels::ROUTE, labels::RESTART_BACKOFF].iter().any(|start| label.starts_with(start))
+        };
         let moved = container.labels.extract_if(.., |label, _| is_for_service(label) && !labels.contains_key(label));
         labels.append(&mut moved.collect_map());
     }

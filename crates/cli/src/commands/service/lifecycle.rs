@@ -70,8 +70,12 @@ fn progress(service: &Service, tasks: &[Task], earlier: Option<&Service>, ended:
     let update =
         service.update_status.as_ref().filter(|own| earlier.is_none_or(|old| old.update_status.as_ref() != Some(*own)));
     let state = update.map_or("", |own| own.state.as_str());
-    let wanted =
-        Vec::from_iter(tasks.iter().filter(|task| !["shutdown", "remove"].contains(&task.desired_state.as_str())));
+    // The completed tasks of a job's earlier run say nothing about this one.
+    let is_current =
+        |task: &&Task| task.job_iteration.as_ref() == service.job_status.as_ref().map(|job| &job.job_iteration);
+    let wanted = Vec::from_iter(
+        tasks.iter().filter(is_current).filter(|task| !["shutdown", "remove"].contains(&task.desired_state.as_str())),
+    );
     let is_done =
         |task: &&Task| task.status.state == if task.desired_state == "complete" { "complete" } else { "running" };
     let has_failure = tasks.iter().any(|task| has_failed(task) && !ended.contains(&task.id));
@@ -82,7 +86,11 @@ fn progress(service: &Service, tasks: &[Task], earlier: Option<&Service>, ended:
     } else if service.is_restarting || state == "updating" || !wanted.iter().all(is_done) {
         if has_failure { Progress::Retrying } else { Progress::Starting }
     } else if has_failure && wanted.is_empty() {
-        Progress::Failed("its task failed")
+        Progress::Failed(if service.job_status.is_some() {
+            "its task failed, and the job is not retried"
+        } else {
+            "its task failed"
+        })
     } else {
         Progress::Ready
     }
