@@ -52,6 +52,11 @@ class MountedFile(Sqlite):
         super().__init__("/app/app.db")
         self.db.execute("PRAGMA wal_autocheckpoint=0")
 
+    def rows(self):
+        # Every freeze copies the whole log, so it must not grow from one recovery to the next.
+        self.db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        return super().rows()
+
 
 class Mapped:
     """Stores a counter in two volumes, only through mmap. Most of these writes change no timestamp."""

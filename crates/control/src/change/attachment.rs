@@ -227,6 +227,37 @@ mod tests {
     }
 
     #[test]
+    fn report_conflicts_with_the_removal_of_its_network() {
+        let state = swarm();
+        let report = sync_reported(&state, &id(2), &[reported("10.0.1.9", "db")], || id(100), NOW);
+        let removal = crate::change::network::remove(&state, state.network(&id(10)).unwrap(), NOW).unwrap();
+        assert!(after(&state, &report).is_ok());
+        assert!(after(&after(&state, &removal).unwrap(), &report).is_err());
+    }
+
+    #[test]
+    fn address_without_a_container_keeps_only_an_attachable_network() {
+        for (network, is_removed) in [(10, false), (11, true)] {
+            let attachment =
+                Attachment { network: id(network), addresses: vec!["10.0.1.9/24".parse().unwrap()], aliases: vec![] };
+            let mut tx = Transaction::new(NOW);
+            tx.create(NetworkAttachment {
+                id: id(100),
+                meta: Meta::default(),
+                node: id(1),
+                attachment,
+                container: None,
+            });
+            let state = after(&swarm(), &tx).unwrap();
+            let removal = crate::change::network::remove(&state, state.network(&id(network)).unwrap(), NOW);
+            assert_eq!(
+                removal.map(|tx| after(&state, &tx).unwrap().attachments().count()).ok(),
+                is_removed.then_some(0)
+            );
+        }
+    }
+
+    #[test]
     fn each_container_gets_a_unique_address() {
         let mut state = swarm();
         let mut given = BTreeSet::from(["10.0.1.2/24".parse::<IpNet>().unwrap()]);

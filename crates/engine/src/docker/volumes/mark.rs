@@ -11,6 +11,7 @@ use model::{Timestamp, VolumeFailure, VolumeName};
 use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -46,7 +47,13 @@ pub(super) async fn write(engine: &DockerEngine, name: &VolumeName, mark: Timest
     let Some(path) = path(engine, name).await? else { return Ok(()) };
     blocking(&VolumeWork::default(), move |_| {
         let (new, text) = (path.with_extension("new"), mark.0.to_string());
-        if fs::read_to_string(&path).is_ok_and(|old| old == text) {
+        // A new file would change the directory's time, which tells `companions::mounted` that the data was exchanged. The
+        // mark is shorter than a sector, so no crash tears it.
+        let overwrite = || {
+            let file = File::options().write(true).open(&path)?;
+            file.write_all_at(text.as_bytes(), 0).and_then(|()| file.sync_data())
+        };
+        if fs::read_to_string(&path).is_ok_and(|old| old == text || old.len() == text.len() && overwrite().is_ok()) {
             return Ok(());
         }
         let directory = File::open(path.with_file_name("")).map_err(failed("open the directory of", &path))?;
