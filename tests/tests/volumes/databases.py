@@ -179,13 +179,15 @@ class Postgres:
         return self.exchange(b"Q", sql.encode() + b"\0")
 
     def write(self, number):
-        pathlib.Path(f"/linked/{number}").write_text(PADDING)
+        # Uploads share files, because a debug build needs seconds to visit a file for each row.
+        with open(os.open(f"/linked/{number // 100}", os.O_WRONLY | os.O_CREAT), "wb") as uploads:
+            os.pwrite(uploads.fileno(), b"x", number % 100)
         self.query(f"INSERT INTO numbers VALUES ({number}, '{PADDING}')")
 
     def rows(self):
         rows = self.query("SET enable_seqscan = on; SELECT number FROM numbers WHERE length(padding) > 0")
         assert sorted(rows) == self.query("SET enable_seqscan = off; SELECT number FROM numbers ORDER BY number")
-        assert all(pathlib.Path(f"/linked/{number}").read_text() == PADDING for number in rows)
+        assert all(pathlib.Path(f"/linked/{number // 100}").read_bytes()[number % 100] == ord("x") for number in rows)
         return rows
 
 
