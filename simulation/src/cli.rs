@@ -112,7 +112,7 @@ impl Args {
     }
 
     fn runs_standby(&self) -> bool {
-        self.standby || self.inject_bug == Some(Bug::OverwriteRound)
+        self.standby || self.inject_bug.is_some_and(|bug| Bug::OF_STANDBYS.contains(&bug))
     }
 
     /// Returns the flag that selects the same kind of run.

@@ -30,6 +30,7 @@ pub mod ports;
 pub mod postgres;
 pub mod private_engine;
 pub mod programs;
+pub mod reboots;
 pub mod registry;
 pub mod router;
 pub mod s3;

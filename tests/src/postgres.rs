@@ -197,6 +197,11 @@ impl RowWriter {
         .await
     }
 
+    /// Returns the number of each acknowledged row, and the time of its acknowledgment.
+    pub fn acknowledged(&self) -> Vec<(u64, Instant)> {
+        self.log().clone()
+    }
+
     /// Returns the longest gap between consecutive acknowledgments, among the gaps that ended after `since`.
     pub fn longest_pause(&self, since: Instant) -> Duration {
         let log = self.log();

@@ -89,6 +89,11 @@ impl PrivateEngine {
         image::ensure(&self.api()).await
     }
 
+    /// Returns the directory with the engine's containers and volumes.
+    pub fn data_root(&self) -> PathBuf {
+        self.dir.join("data")
+    }
+
     /// Returns a command that runs in the engine's namespaces.
     pub fn command(&self, program: &Path) -> Outcome<Command> {
         let mut command = Command::new("nsenter");
@@ -122,7 +127,7 @@ impl PrivateEngine {
             .arg("sh")
             .args([self.host_data_source(), self.host_data()])
             .args(["dockerd", "--data-root"])
-            .arg(self.dir.join("data"))
+            .arg(self.data_root())
             .arg("--exec-root")
             .arg(self.dir.join("exec"))
             .arg("--pidfile")

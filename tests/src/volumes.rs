@@ -78,3 +78,25 @@ impl Operation {
         if state["Outcome"] == outcome { Ok(state) } else { Err(format!("expected the outcome {outcome}: {state}")) }
     }
 }
+
+/// Returns what the loss of the node with a stack's data would cost, as `status` reports it.
+pub async fn node_loss(api: &ApiClient, stack: &str) -> Outcome<Value> {
+    Ok(api.get(&format!("/swarmlite/status?stack={stack}")).await?["Stacks"][0]["NodeLosses"][0].take())
+}
+
+/// Waits until the stack would fail over by itself, from a round that has begun after the call. Returns [`node_loss`].
+pub async fn next_round(api: &ApiClient, stack: &str, limit: Duration) -> Outcome<Value> {
+    let mut last = node_loss(api, stack).await?;
+    for _ in 0..2 {
+        last = wait::until_command("the standby has another round", limit, || async {
+            let now = node_loss(api, stack).await?;
+            if now["Automatic"] == true && now["StandbyAt"] != last["StandbyAt"] {
+                Ok(now)
+            } else {
+                Err(now.to_string())
+            }
+        })
+        .await?;
+    }
+    Ok(last)
+}

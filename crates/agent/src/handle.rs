@@ -183,6 +183,17 @@ impl WorkerHandle {
         self.tasks_with(container).pop().or_else(|| self.task(named))
     }
 
+    /// Returns the selected tasks that have not ended, each with its container.
+    pub(crate) fn live_tasks(
+        &self,
+        select: impl Fn(&Task) -> bool,
+    ) -> std::collections::BTreeMap<TaskId, Option<String>> {
+        let view = self.view.lock();
+        let live = view.iter().filter(|t| !t.status.state.is_terminal() && select(t));
+        live.map(|t| (t.id.clone(), t.status.container.as_ref().map(|own| own.id.clone()).filter(|id| !id.is_empty())))
+            .collect_map()
+    }
+
     /// Returns the networks of all non-terminal tasks.
     pub(crate) fn networks(&self) -> BTreeSet<NetworkId> {
         let view = self.view.lock();

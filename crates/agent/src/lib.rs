@@ -9,7 +9,7 @@
 //! restarts. It holds secrets and configs only in process memory and on a tmpfs (`runner::files`), for as long as a
 //! task needs them.
 //!
-//! The agent must never need a manager's permission to keep running. Assignments are on disk, so the agent continues
+//! Only a stack with a standby needs the managers' permission to keep running (`lease`). Assignments are on disk, so the agent continues
 //! without managers, and after a restart it adopts its containers instead of restarting them. It never touches a
 //! container that lacks its node's label ([`NODE_LABEL`]), except that `takeover` changes a restart policy, and a backup
 //! briefly pauses every container that can write to its volumes.
@@ -44,6 +44,7 @@ mod handle;
 mod images;
 mod keepers;
 mod kept_volumes;
+mod lease;
 mod logs;
 mod marks;
 mod names;
@@ -163,6 +164,7 @@ pub(crate) struct AgentContext {
     pub(crate) transfer_limiter: requests::RequestLimiter,
     pub(crate) volume_calls: volumes::VolumeCalls,
     pub(crate) keepers: keepers::Keepers,
+    pub(crate) lease: lease::LeaseHolder,
     pub(crate) kept_volumes: kept_volumes::KeptVolumes,
     pub(crate) takeovers: takeover::Takeovers,
     /// Held while a mark is read and raised. Otherwise, the older of two tasks that share data could lower it.
@@ -246,6 +248,7 @@ impl Agent {
             let context = AgentContext {
                 kept_volumes: kept_volumes::KeptVolumes::new(saved.kept_volumes.clone()),
                 takeovers: takeover::Takeovers::default(),
+                lease: lease::LeaseHolder::read(&*disk, &config.state_file).await,
                 marking: tokio::sync::Mutex::default(),
                 handover: tokio::sync::RwLock::default(),
                 keepers: keepers::Keepers::new(Arc::clone(&engine), config.node_id.clone()),
@@ -293,6 +296,8 @@ impl Agent {
             );
             group.spawn("agent standalone containers", standalone::report(Arc::clone(&context)));
             group.spawn("agent standalone restarts", standalone::restart_failed_containers(Arc::clone(&context)));
+            let (own, worker) = (Arc::clone(&context), handle.clone());
+            group.spawn("agent lease", async move { lease::maintain(&own, &worker).await });
             group.spawn("agent collector", collector::collect(Arc::clone(&context)));
             let own = Arc::clone(&context);
             group.spawn("agent compose guards", async move { takeover::maintain_guards(&own).await });
@@ -311,6 +316,18 @@ impl Agent {
     pub fn let_delete<'a>(&self, volume: model::VolumeName, delete: BoxFuture<'a, bool>) -> BoxFuture<'a, ()> {
         let context = Arc::clone(&self.context);
         Box::pin(async move { context.keepers.let_delete(&volume, delete).await })
+    }
+
+    /// Moves the node's stacks to their standbys, because the host is shutting down.
+    pub fn hand_over(&self) -> BoxFuture<'static, ()> {
+        let (context, worker) = (Arc::clone(&self.context), self.handle.clone());
+        Box::pin(async move { lease::hand_over(&context, &worker).await })
+    }
+
+    /// Gives the node's lease back for good, so that its containers keep running after the agent has stopped.
+    pub fn release_lease(&self) -> BoxFuture<'static, ()> {
+        let (context, worker) = (Arc::clone(&self.context), self.handle.clone());
+        Box::pin(async move { lease::release(&context, &worker).await })
     }
 
     /// Makes the agent accept the next complete set of assignments, even if it seems older than the current one.
@@ -364,7 +381,7 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
     } else {
         state_file::write(disk, file, None, Vec::new(), plugins.clone(), Default::default()).await
     };
-    let cleared = cleared.and(images::forget_all(disk, file).await);
+    let cleared = cleared.and(images::forget_all(disk, file).await).and(disk.remove(&lease::file_path(file)).await);
     // A leftover file is harmless: it only names tasks that no longer exist.
     if let Err(error) = cleared.and(disk.remove(&networks::file_path(file)).await) {
         let dir = file.parent().unwrap_or(file);
@@ -385,6 +402,9 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
             tracing::warn!(container = container.name, "failed to remove the container: {error}");
             first_error.get_or_insert(error);
         }
+    }
+    if first_error.is_none() {
+        first_error = engine.cancel_suspension(config.node_id.as_str()).await.err();
     }
     if let Err(error) = keepers::remove_all(engine, &config.node_id).await {
         tracing::warn!("failed to remove the keeper containers of this node's volumes: {error}");

@@ -139,7 +139,7 @@ fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
             downloads.iter().filter(|own| own.directory.is_none()).map(|own| &own.staging.name).collect()
         }
         R::Stage { volume, staging, .. } | R::Discard { volume, staging, .. } => vec![volume, staging],
-        R::Activate { volume, staging } => vec![volume, &staging.name],
+        R::Activate { volume, staging } | R::Recycle { volume, staging } => vec![volume, &staging.name],
         R::Receive { staging, .. } => vec![&staging.name],
         R::Send { volume, .. }
         | R::SendCaptured { volume, .. }
@@ -233,6 +233,10 @@ async fn execute(
         }
         VolumeRequest::Bind { volume, directory } => bind(node, &volume, &directory).await.map(done),
         VolumeRequest::Remove { volume, facts } => remove(node, &volume, facts).await.map(done),
+        VolumeRequest::Recycle { volume, staging } => {
+            prepare_removal(node, &volume).await?;
+            staging::recycle(engine, &volume, &staging, work).await.map(done)
+        }
         VolumeRequest::ListRetired => collector::list(context).await.map(VolumeResponse::Retired),
         VolumeRequest::Undelete { id, volume, copy } => {
             collector::undelete(context, &id, &volume, &copy).await.map(done)
@@ -240,6 +244,7 @@ async fn execute(
         VolumeRequest::Purge { id } => engine.purge_retired(&id).await.map(done),
         VolumeRequest::Protect(Protection { volumes, compose_services, captures }) => {
             engine.keep_captures(&captures);
+            context.lease.set_has_standbys(!captures.is_empty());
             context.takeovers.guard(compose_services);
             Ok(VolumeResponse::Deleted(context.keepers.protect(volumes).await))
         }
@@ -360,9 +365,14 @@ async fn bind(node: &RequestContext, volume: &VolumeName, directory: &str) -> Re
     }
 }
 
-/// Removes a volume. The engine cannot remove a volume that a container refers to, so the leftover containers of
-/// finished tasks are removed first. If any other container uses the volume, nothing is removed.
 async fn remove(node: &RequestContext, volume: &VolumeName, facts: RemovalFacts) -> Result<(), VolumeFailure> {
+    prepare_removal(node, volume).await?;
+    collector::delete(&node.context, volume, facts).await
+}
+
+/// Removes the leftover containers of finished tasks, because the engine cannot remove a volume that a container refers
+/// to. If any other container uses the volume, nothing is removed.
+async fn prepare_removal(node: &RequestContext, volume: &VolumeName) -> Result<(), VolumeFailure> {
     let engine = &node.context.engine;
     let mut users = engine.volume_users(volume).await?;
     // Containers that bind the directory itself, as those of Compose do, keep it. The engine reports any others.
@@ -378,7 +388,7 @@ async fn remove(node: &RequestContext, volume: &VolumeName, facts: RemovalFacts)
     }
     node.context.volume_calls.sizes.forget(volume);
     node.context.keepers.release(volume).await;
-    collector::delete(&node.context, volume, facts).await
+    Ok(())
 }
 
 /// Removes a volume only if the stack created it and its data is on this node alone.

@@ -71,6 +71,13 @@ enum Command {
     #[command(hide = true)]
     #[cfg(daemon)]
     StopTasks(Box<daemon::DaemonArgs>),
+    /// Suspend the stacks with a standby when this node's lease expires (started by the daemon)
+    #[command(hide = true)]
+    #[cfg(daemon)]
+    LeaseWatchdog {
+        /// The file with the lease's deadline and containers
+        file: std::path::PathBuf,
+    },
     /// Relay connections from standard input to the daemon (started over SSH by `-H ssh://`)
     #[command(hide = true)]
     DialStdio(dial_stdio::DialStdioArgs),
@@ -266,6 +273,8 @@ fn check_target(cli: &Cli, env: impl Fn(&str) -> Option<String>) -> Result<(), C
         #[cfg(daemon)]
         Command::StopTasks(_) => flags.require_local("stop-tasks"),
         #[cfg(daemon)]
+        Command::LeaseWatchdog { .. } => flags.require_local("lease-watchdog"),
+        #[cfg(daemon)]
         Command::Dev(_) => flags.require_local("dev"),
         #[cfg(daemon)]
         Command::Restore(_) => flags.clone().or_env(env).require_local("restore"),
@@ -301,8 +310,10 @@ fn run(cli: Cli) -> ExitCode {
         return ExitCode::from(error.code());
     }
     #[cfg(daemon)]
-    if let Command::Proxy(args) = cli.command {
-        return daemon::run_proxy(*args, cli.global.debug);
+    match cli.command {
+        Command::Proxy(args) => return daemon::run_proxy(*args, cli.global.debug),
+        Command::LeaseWatchdog { file } => return crate::lease_watchdog::run(&file),
+        _ => {}
     }
     #[cfg(not(daemon))]
     let is_server = false;
@@ -444,9 +455,12 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::System(system::SystemCommand::Info(args)) => info::run(ctx, args).await,
         Command::System(system::SystemCommand::Events(args)) => events::run(ctx, args).await,
         #[cfg(daemon)]
-        Command::Daemon(_) | Command::DataPath(_) | Command::StopTasks(_) | Command::Proxy(_) | Command::Dev(_) => {
-            Ok(())
-        }
+        Command::Daemon(_)
+        | Command::DataPath(_)
+        | Command::StopTasks(_)
+        | Command::LeaseWatchdog { .. }
+        | Command::Proxy(_)
+        | Command::Dev(_) => Ok(()),
         #[cfg(not(daemon))]
         Command::NeedsDaemon { .. } => Ok(()),
         Command::VerifyRelease(_) | Command::Completion(_) | Command::Man(_) => Ok(()),

@@ -10,6 +10,7 @@ use crate::systemd;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
 use docker_api::access_socket::SSH_USER;
+use futures::FutureExt as _;
 use listenfd::ListenFd;
 use node::{
     ApiAccess, ApiTcp, BoundProxy, DaemonConfig, DashboardTcp, DataPathConfig, DataPathExit, DataPathOptions,
@@ -301,6 +302,8 @@ impl Settings {
                     command: data_path_command(socket, dir, &log_level, log_format),
                 }),
                 proxy: ProxyConfig { options: proxy.clone(), command: proxy_command(&proxy, &log_level, log_format) },
+                // An upgrade may replace the binary at its path while the daemon runs.
+                watchdog: vec!["/proc/self/exe".into(), "lease-watchdog".into()],
             },
             EngineName::Embedded => EngineChoice::Embedded,
         };
@@ -442,7 +445,7 @@ fn serve_proxy(args: ProxyArgs, debug: bool) -> Result<(), Box<dyn std::error::E
     runtime.block_on(async { Ok(open.serve(shutdown_signal()?).await?) })
 }
 
-fn exit_code(command: &str, ended: Result<(), Box<dyn std::error::Error>>) -> ExitCode {
+pub(crate) fn exit_code(command: &str, ended: Result<(), Box<dyn std::error::Error>>) -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -496,7 +499,7 @@ async fn start(args: DaemonArgs, debug: bool) -> Result<(), Box<dyn std::error::
     supervision::start(FaultFile::open(&resolved.node.data_dir, FaultFile::DAEMON), restart)?;
     // This fails only if a crypto provider is already installed, and that one works equally well.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let stop = shutdown_signal()?;
+    let stop = shutdown_signal()?.then(|()| systemd::stop_cause());
     let socket = resolved.node.socket.clone();
     let mut was_ready = false;
     let ready = || {

@@ -23,6 +23,8 @@ mod format;
 mod help;
 #[cfg(daemon)]
 mod journal;
+#[cfg(daemon)]
+mod lease_watchdog;
 mod local_daemon;
 #[cfg(daemon)]
 mod logging;

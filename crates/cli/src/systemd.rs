@@ -1,9 +1,28 @@
-//! Tells systemd that a process is ready or stopping.
+//! Tells systemd that a process is ready or stopping, and asks it whether the host is shutting down.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+
+/// How long systemd may take to answer.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time that the daemon needs for the rest of its stop, as in `swarmlite.service`.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns the reason why the daemon is asked to stop. If the host shuts down, asks systemd to wait for the handover.
+pub(crate) async fn stop_cause() -> node::Stop {
+    let query = tokio::process::Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output();
+    match tokio::time::timeout(QUERY_TIMEOUT, query).await {
+        Ok(Ok(output)) if output.stdout.trim_ascii() == b"stopping" => {
+            let micros = (node::HANDOVER_TIMEOUT + STOP_TIMEOUT).as_micros();
+            notify(sd_notify::NotifyState::ExtendTimeoutUsec(u32::try_from(micros).unwrap_or(u32::MAX)));
+            node::Stop::Host
+        }
+        _ => node::Stop::Daemon,
+    }
+}
 
 pub(crate) fn notify(state: sd_notify::NotifyState<'_>) {
     let result = match std::env::var_os("NOTIFY_SOCKET") {

@@ -1,18 +1,20 @@
-//! Creates and removes the standbys that `features::standby` decides on, and runs their rounds.
+//! Creates and removes the standbys that `features::standby` decides on, runs their rounds, and starts them when the lease
+//! of their source has expired.
 
 use crate::volume_operations::{Rounds, VolumeExecutor};
 use control::InjectedBugs;
-use features::standby::{plan, record_failure, record_round};
+use features::standby::{lease, plan, record_failure, record_round};
+use features::volume_operations::{automatic_failover, create_standby};
 use futures::future::{AbortHandle, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use model::{RoundFault, Standby, StandbyId, Timestamp};
+use model::{Lease, NodeId, RoundFault, Standby, StandbyId, Timestamp, VolumeOperationId};
 use seams::{Clock, Rand, RandExt as _};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use store::{Event, StoreClient, Transaction};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use store::{Event, Snapshot, StoreClient, Transaction};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 /// The shortest time from the start of one round to that of the next. The source's node adds what its freezes require.
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
@@ -48,6 +50,52 @@ enum Job {
 impl Driver {
     /// Runs until the future is dropped.
     pub async fn run(self) {
+        futures::future::join(self.keep_standbys(), self.fail_over()).await;
+    }
+
+    /// Records the expiry of leases, and starts the failovers that follow.
+    async fn fail_over(&self) {
+        let mut changes = self.store.changes();
+        let wait = if self.bugs.skip_lease_wait.is_on() { Duration::ZERO } else { Lease::EXPIRY_WAIT };
+        // The deadline of each version of a node. Only this leader's own observation counts.
+        let mut deadlines = BTreeMap::<(NodeId, u64), Instant>::new();
+        loop {
+            while let Some(Event::Commit(_) | Event::Resync) = changes.try_next() {}
+            let (snapshot, mut transactions) = (self.store.local(), Vec::new());
+            let (began, earlier) = (Instant::now(), std::mem::take(&mut deadlines));
+            for node in lease::expiring(&snapshot) {
+                let key = (node.id.clone(), node.meta.version);
+                let deadline = earlier.get(&key).copied().unwrap_or(began + wait);
+                transactions.extend((deadline <= began).then(|| lease::expire(node, self.now())));
+                deadlines.insert(key, deadline);
+            }
+            transactions.extend(self.due_failover(&snapshot));
+            drop(snapshot);
+            let (pause, is_idle) = (sleep(MIN_PAUSE.max(began.elapsed() * PAUSE_FACTOR)), transactions.is_empty());
+            let mut has_committed = false;
+            for transaction in transactions {
+                has_committed |= self.propose(transaction).await;
+            }
+            if !has_committed {
+                pause.await;
+            }
+            if is_idle {
+                let next = deadlines.values().copied().fold(began + MAX_PAUSE, Instant::min);
+                _ = timeout_at(next, changes.next_non_task_change()).await;
+            }
+        }
+    }
+
+    fn due_failover(&self, snapshot: &Snapshot) -> Option<Transaction> {
+        snapshot.standbys().next()?;
+        automatic_failover(snapshot, &self.operation_id(), self.now(), self.bugs).map(|started| started.transaction)
+    }
+
+    fn operation_id(&self) -> VolumeOperationId {
+        self.rand.id25().parse().expect("id25 returns a valid ID")
+    }
+
+    async fn keep_standbys(&self) {
         let mut changes = self.store.changes();
         let mut running = BTreeMap::<(StandbyId, Job), AbortHandle>::new();
         let mut jobs = FuturesUnordered::<BoxFuture<'_, ()>>::new();
@@ -72,8 +120,7 @@ impl Driver {
             }
             let mut next_pass = std::pin::pin!(async {
                 for standby in work.new {
-                    let mut transaction = Transaction::new(self.now());
-                    transaction.create(standby);
+                    let transaction = create_standby(&self.store.local(), standby, self.operation_id(), self.now());
                     self.propose(transaction).await;
                 }
                 pause.await;

@@ -21,6 +21,10 @@ pub struct InjectedBugs {
     pub skip_final_pass: BugSwitch,
     /// A standby's round overwrites the last complete one.
     pub overwrite_round: BugSwitch,
+    /// A failover does not wait for the expiry of the lease.
+    pub skip_lease_wait: BugSwitch,
+    /// A failover reports that the standby was up to date.
+    pub hide_lost_writes: BugSwitch,
     /// The autoscaler increments the spec version when it scales a service, as if the service had been updated.
     pub scale_as_update: BugSwitch,
     /// A canary deployment stops the stable (old) task in each canary's slot without waiting for the promotion.

@@ -3,11 +3,12 @@
 use crate::volume_operations::MINUTE;
 use crate::volume_operations_swarm::{Swarm, name, node};
 use diagnostics::protection::node_loss;
-use features::standby::{Work, plan, record_failure, record_round};
-use features::volume_operations::start_failover;
+use features::standby::{Work, lease, plan, record_failure, record_round};
+use features::volume_operations::{automatic_failover, start_failover};
 use model::{
     Capture, CapturedVolume, NodeState, OnNodeLoss, Round, RoundFault, STACK_LABEL, StagingVolume, Standby, testing,
 };
+use model::{Lease, LeaseIntent, LeaseRequest, LeaseResponse, LeaseState, ManagerStatus};
 use store::Transaction;
 use tokio::time::sleep;
 
@@ -148,4 +149,98 @@ fn only_an_empty_new_directory_counts_as_vanished_data() {
     };
     let has_vanished = |(id, is_empty)| capture(id, is_empty).vanished_since(&capture("1", false)).is_some();
     assert_eq!([("2", true), ("1", true), ("2", false)].map(has_vanished), [true, false, false]);
+}
+
+async fn ask(swarm: &Swarm, intent: LeaseIntent, enforced: Option<u64>) -> LeaseResponse {
+    let request = LeaseRequest { intent, enforced, volumes: [name("rows")].into() };
+    let (response, transaction) = lease::answer(&swarm.snapshot(), &node("a"), &request, &|_| false, swarm.now());
+    if let Some(transaction) = transaction {
+        swarm.commit(transaction).await;
+    }
+    response
+}
+
+async fn renew(swarm: &Swarm, enforced: Option<u64>) -> Option<Lease> {
+    ask(swarm, LeaseIntent::Renew, enforced).await.lease
+}
+
+/// Returns three managers, of which `a` has the data, a standby and its lease.
+async fn leased_shop() -> (Swarm, Standby, u64) {
+    let swarm = shop("failover").await;
+    let standby = create(&swarm).await;
+    complete_round(&swarm, &standby).await;
+    assert!(renew(&swarm, None).await.is_none() && report(&swarm).contains("fewer than three managers"));
+    for (raft_id, host) in (1..).zip(["a", "b", "c"]) {
+        let manager = Some(ManagerStatus { raft_id, addr: format!("{host}:2377") });
+        swarm.update(model::Node { manager, ..model::Node::clone(swarm.snapshot().node(&node(host)).unwrap()) }).await;
+    }
+    let offer = renew(&swarm, None).await.unwrap();
+    assert!(offer.state == LeaseState::Offered && report(&swarm).contains("holds no lease"));
+    assert_eq!(renew(&swarm, Some(offer.epoch)).await.unwrap().state, LeaseState::Held);
+    assert!(report(&swarm).contains("by itself"), "{}", report(&swarm));
+    (swarm, standby, offer.epoch)
+}
+
+/// Loses node `a`, and returns whether the failover starts once its lease has expired.
+async fn fails_over(swarm: &Swarm) -> bool {
+    let starts = || automatic_failover(&swarm.snapshot(), &testing::id(7), swarm.now(), Default::default()).is_some();
+    swarm.set_state("a", NodeState::Down).await;
+    assert!(!ask(swarm, LeaseIntent::Renew, None).await.is_granted && !starts());
+    let expiry = lease::expiring(&swarm.snapshot()).next().map(|node| lease::expire(node, swarm.now()));
+    if let Some(expiry) = expiry {
+        swarm.commit(expiry).await;
+    }
+    starts()
+}
+
+#[tokio::test(start_paused = true)]
+async fn delayed_request_cannot_revive_a_released_lease() {
+    let (swarm, _, epoch) = leased_shop().await;
+    assert_eq!(ask(&swarm, LeaseIntent::Release, Some(epoch)).await.lease, None);
+    for _ in 0..2 {
+        assert_eq!(renew(&swarm, Some(epoch)).await.unwrap().state, LeaseState::Offered);
+    }
+    assert!(!fails_over(&swarm).await && refusal(&swarm).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn lease_ends_with_the_last_spare_manager() {
+    let (swarm, standby, epoch) = leased_shop().await;
+    let request = LeaseRequest { intent: LeaseIntent::Renew, enforced: Some(epoch), volumes: [].into() };
+    assert_eq!(
+        lease::answer(&swarm.snapshot(), &node("a"), &request, &|raft_id| raft_id == 2, swarm.now()).0.lease,
+        None
+    );
+    swarm.set_state(if standby.node == node("b") { "c" } else { "b" }, NodeState::Disconnected).await;
+    assert!(lease::is_any_at_risk(&swarm.snapshot()));
+    assert!(renew(&swarm, Some(epoch)).await.is_none() && report(&swarm).contains("no manager to spare"));
+}
+
+// Promise: standby-waits
+#[tokio::test(start_paused = true)]
+async fn only_a_recent_standby_starts_by_itself() {
+    assert!(fails_over(&leased_shop().await.0).await);
+
+    let (swarm, ..) = leased_shop().await;
+    sleep(6 * MINUTE).await;
+    assert!(!fails_over(&swarm).await && report(&swarm).contains("more than 5 minutes behind"));
+
+    let (swarm, standby, _) = leased_shop().await;
+    swarm.update(Standby { is_closed: true, ..current(&swarm, &standby) }).await;
+    assert!(!fails_over(&swarm).await && report(&swarm).contains("a restore began"));
+
+    let (swarm, standby, _) = leased_shop().await;
+    let mut job = swarm.service("shop_db");
+    (job.id, job.spec.name, job.spec.mode) = (testing::id(8), "shop_migrate".parse().unwrap(), model::Mode::GlobalJob);
+    std::sync::Arc::make_mut(&mut job.spec.task).container_mut().unwrap().mounts.clear();
+    sleep(MINUTE).await;
+    swarm.commit(Transaction::new(swarm.now()).create(job.clone()).clone()).await;
+    sleep(MINUTE).await;
+    let mut task = model::Task::clone(swarm.snapshot().tasks_of_service(&swarm.service("shop_db").id).next().unwrap());
+    (task.id, task.service_id, task.spec) = (testing::id(9), job.id, job.spec.task);
+    (task.status.state, task.status.at) = (model::TaskState::Complete, swarm.now());
+    swarm.commit(Transaction::new(swarm.now()).create(task).clone()).await;
+    assert!(report(&swarm).contains("a migration"), "{}", report(&swarm));
+    complete_round(&swarm, &standby).await;
+    assert!(fails_over(&swarm).await);
 }

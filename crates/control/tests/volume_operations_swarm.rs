@@ -339,6 +339,7 @@ fn kind_of(request: &VolumeRequest) -> &'static str {
         VolumeRequest::Activate { .. } => "activate",
         VolumeRequest::Discard { .. } => "discard",
         VolumeRequest::Bind { .. } => "bind",
+        VolumeRequest::Recycle { .. } => "recycle",
         VolumeRequest::Remove { .. } => "remove",
         VolumeRequest::RunCommand { .. } => "command",
         VolumeRequest::SavePoint { point, .. } => match point.volumes.values().next() {

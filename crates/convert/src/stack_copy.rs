@@ -17,6 +17,7 @@ pub fn stack_copy_request(sent: StackCopyRequest) -> CopyRequest {
         allows_outside: sent.allows_outside,
         images: sent.images.into_iter().collect_set(),
         is_fresh: sent.fresh,
+        has_lost_writes: sent.lost_writes,
     }
 }
 
@@ -30,6 +31,7 @@ pub fn stack_copy(stack: &str, copy: &StackCopy) -> docker_api::StackCopy {
     docker_api::StackCopy {
         name: stack.to_owned(),
         data_from: copy.source.clone(),
+        lost_writes: copy.has_lost_writes,
         drill: copy.is_drill,
         phase: phase.to_owned(),
         created_at: time(copy.created_at),

@@ -172,13 +172,15 @@ impl<'a> Reporter<'a> {
         let written = protection::data_mounts(self.state, services.iter().copied());
         let recoverability = protection::recoverability(self.state, &written, self.now);
         let losses = protection::node_loss::of_stack(self.state, name, self.now).into_iter().map(|loss| {
-            let (standby_node, standby_at) = loss.standby.unzip();
+            let (standby_node, round) = loss.standby.unzip();
             docker_api::NodeLossReport {
                 node: loss.node,
                 cost: loss.cost,
                 remedy: loss.remedy.unwrap_or_default(),
                 standby_node: standby_node.unwrap_or_default(),
-                standby_at: standby_at.map(crate::time),
+                standby_at: round.as_ref().map(|round| crate::time(round.time)),
+                freeze: round.map(|round| round.capture.freeze.into()),
+                is_automatic: loss.is_automatic,
             }
         });
         StackReport {

@@ -233,7 +233,7 @@ fn method(operation: &VolumeOperation) -> &'static str {
         _ => match operation.details.restore_from {
             RestoreFrom::Backup => "",
             RestoreFrom::StaleCopies(_) if operation.details.standby_time.is_some() => "standby",
-            RestoreFrom::StaleCopies(_) => "stale-copy",
+            RestoreFrom::StaleCopies(_) | RestoreFrom::OtherVolumes(_) => "stale-copy",
             RestoreFrom::Empty => "empty",
         },
     }

@@ -39,6 +39,8 @@ pub struct CopyFlags {
     pub ttl: Option<GoDuration>,
     /// Whether to back up the source first.
     pub fresh: bool,
+    /// Whether the volumes start with the source's lost writes.
+    pub lost_writes: bool,
     /// The volumes, networks and host paths outside the copy that it may use.
     pub shared: Vec<String>,
     /// Whether scheduled jobs run.
@@ -191,6 +193,7 @@ impl CopyDeployment {
             cron: before.cron || flags.cron,
             allows_outside: flags.outside,
             fresh: flags.fresh,
+            lost_writes: flags.lost_writes,
             ..StackCopyRequest::default()
         };
         if request.data_from == name {
@@ -331,6 +334,9 @@ impl CopyDeployment {
             if self.existing.is_some() { "keeps its data, and its new volumes" } else { "is new, and its volumes" };
         let data = match (source.is_empty(), self.request.fresh) {
             (true, _) => "empty".to_owned(),
+            _ if self.request.lost_writes => {
+                format!("with the stale copies that have the lost writes of stack {source}")
+            }
             (false, true) => format!("with a new backup of stack {source}"),
             (false, false) => format!("with the newest backups of stack {source}"),
         };

@@ -25,6 +25,7 @@ mod encoder;
 mod history;
 mod last_lines;
 mod leader;
+mod leases;
 mod liveness;
 mod needs;
 mod networks;
@@ -60,6 +61,9 @@ pub trait LeaderClient: Send + Sync + 'static {
     /// Sends a report. If it contains statuses, returns once they are committed. Reports are idempotent, so it is safe
     /// to retry.
     async fn report(&self, request: ReportRequest) -> Result<Accepted, ReportError>;
+
+    /// Returns true if the leader has found a Raft member unresponsive or stalled, as of the last linearizable read.
+    fn is_lagging(&self, raft_id: u64) -> bool;
 }
 
 /// The error for a report that the leader did not confirm. It is always safe to resend the report.

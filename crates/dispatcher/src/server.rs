@@ -4,9 +4,10 @@
 use crate::assign::Assignments;
 use crate::attachments::AttachmentHandler;
 use crate::encoder::Encoder;
+use crate::leases::LeaseHandler;
 use crate::liveness::heartbeat_period;
 use crate::notifier::ChangeNotifier;
-use crate::peer::Caller;
+use crate::peer::{Caller, node_address};
 use crate::report::{StatusQueue, send_sessions};
 use crate::sessions::{Disconnect, OpenSessionError, Sessions};
 use crate::status::{InvalidStatus, ReportedStatus};
@@ -22,12 +23,11 @@ use rpc::proto::dispatcher::dispatcher_server::Dispatcher as Service;
 use rpc::proto::dispatcher::session_request::Body;
 use rpc::proto::dispatcher::{
     AssignmentsMessage, AssignmentsRequest, CheckImagesRequest, CheckImagesResponse, GiveAddressRequest,
-    GiveAddressResponse, ListDataRequest, ListDataResponse, Position, ReportPlacesRequest, ReportPlacesResponse,
-    SessionMessage, SessionRequest, UpdateTaskStatusRequest, UpdateTaskStatusResponse, WatchServicesRequest,
-    WatchServicesResponse,
+    GiveAddressResponse, ListDataRequest, ListDataResponse, Position, RenewLeaseRequest, RenewLeaseResponse,
+    ReportPlacesRequest, ReportPlacesResponse, SessionMessage, SessionRequest, UpdateTaskStatusRequest,
+    UpdateTaskStatusResponse, WatchServicesRequest, WatchServicesResponse,
 };
 use seams::{Clock, Rand, RandExt as _, Tasks};
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Snapshot, StoreClient};
@@ -88,6 +88,7 @@ pub(crate) struct Shared {
     notifier: Arc<ChangeNotifier>,
     encoder: Encoder,
     statuses: StatusQueue,
+    leases: LeaseHandler,
     pub(crate) tasks: Tasks,
 }
 
@@ -102,6 +103,8 @@ impl Dispatcher {
         tasks.spawn("dispatcher changes", notifier.clone().run(changes));
         let (statuses, send_statuses) = StatusQueue::new(leader.clone());
         tasks.spawn("dispatcher statuses", send_statuses);
+        let leases =
+            LeaseHandler { store: store.clone(), leader: leader.clone(), rand: rand.clone(), clock: clock.clone() };
         let sessions: Arc<Mutex<Sessions>> = Arc::default();
         let sessions_changed: Arc<Notify> = Arc::default();
         tasks.spawn(
@@ -121,6 +124,7 @@ impl Dispatcher {
             notifier,
             encoder,
             statuses,
+            leases,
             tasks: tasks.isolated(),
         };
         Dispatcher { shared: Arc::new(shared) }
@@ -143,22 +147,6 @@ impl Dispatcher {
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.shared
-    }
-}
-
-/// Returns the address at which other nodes reach a node.
-///
-/// A manager's address comes from the store, unless the manager connects from the address that it advertises: the store
-/// may not have that one yet. For a worker it is the connection's source address, which the worker cannot forge. The
-/// advertised address is used only if the source is a loopback address, which other nodes cannot reach.
-fn node_address(state: &Snapshot, node: &NodeId, source: String, advertised: &str) -> String {
-    let manager = state.node(node).and_then(|n| n.manager.as_ref()?.addr.parse::<SocketAddr>().ok());
-    let is_loopback = source.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback());
-    match (manager, advertised.parse::<IpAddr>()) {
-        (Some(_), Ok(_)) if source == advertised => source,
-        (Some(addr), _) => addr.ip().to_string(),
-        (None, Ok(ip)) if is_loopback && !ip.is_unspecified() => ip.to_string(),
-        (None, _) => source,
     }
 }
 
@@ -276,6 +264,12 @@ impl Service for Dispatcher {
         self.shared.check_session(&node, &request.get_ref().session_id).await?;
         // The local state is recent enough for a warning, and is available without a quorum.
         Ok(Response::new(ListDataResponse { lines: control::node_data::of_node(&self.shared.store.local(), &node) }))
+    }
+
+    async fn renew_lease(&self, request: Request<RenewLeaseRequest>) -> Result<Response<RenewLeaseResponse>, Status> {
+        let node = Caller::from_request(&request)?.node;
+        self.shared.check_session(&node, &request.get_ref().session_id).await?;
+        self.shared.leases.answer(&node, request.get_ref()).await.map(Response::new)
     }
 
     async fn watch_services(

@@ -32,6 +32,8 @@ bodies! {
         "Images" images: Vec<String>, "omit";
         /// Whether [`StackCopyStart`] will ask for a new backup. It is only checked against the user's grant.
         "Fresh" fresh: bool, "omit";
+        /// Whether a new copy starts with the stale copies that have the source's lost writes, instead of its backups.
+        "LostWrites" lost_writes: bool, "omit";
     }
 
     /// The report that a copy's services are deployed.
@@ -46,6 +48,8 @@ bodies! {
         "Name" name: String;
         /// The stack whose data the volumes started with, or empty.
         "DataFrom" data_from: String;
+        /// Whether that data is from the stale copies with the source's lost writes.
+        "LostWrites" lost_writes: bool, "omit";
         /// Whether the copy belongs to a restore drill.
         "Drill" drill: bool, "omit";
         /// `deploying`, `deployed`, `removing` or `expired`.

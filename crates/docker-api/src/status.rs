@@ -64,6 +64,10 @@ bodies! {
         "StandbyNode" standby_node: String, "omit";
         /// The time of the standby's data.
         "StandbyAt" standby_at: Option<GoTime>, "omit";
+        /// How long the standby's last round has frozen the writers, in nanoseconds.
+        "Freeze" freeze: Option<crate::GoDuration>, "omit";
+        /// Whether the standby would take over without a command.
+        "Automatic" is_automatic: bool;
     }
 
     /// A place to which services write data.

@@ -26,12 +26,14 @@ mod networks;
 mod plugins;
 mod retirement;
 pub mod staging;
+mod suspension;
 mod types;
 mod usage;
 mod volumes;
 
 pub use blame::Blame;
 pub use docker::registry::registry_answer;
+pub use docker::suspension::run_watchdog;
 pub use docker::{DockerEngine, DockerOptions, InvalidDockerHost};
 pub use embedded::EmbeddedEngine;
 pub use error::EngineError;
@@ -43,6 +45,7 @@ pub use log_filter::{InvalidLogPattern, LogFilter};
 pub use networks::{NetworkMember, NetworkState, Networks, NewNetwork, Sockets};
 pub use plugins::{PluginSource, PluginState, Plugins};
 pub use retirement::{RETIRED_VOLUME, Retirement};
+pub use suspension::Suspension;
 pub use types::{
     ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, Health, HealthCheck, LogChunk, LogOptions,
     NetworkEndpoint, NewContainer,
@@ -63,7 +66,7 @@ use std::time::Duration;
 /// The container engine operations that the agent uses.
 #[async_trait]
 pub trait Engine:
-    Execs + Host + Images + Networks + Plugins + Retirement + Usage + Volumes + Send + Sync + 'static
+    Execs + Host + Images + Networks + Plugins + Retirement + Suspension + Usage + Volumes + Send + Sync + 'static
 {
     /// Describes the engine and its host. Also serves as the reachability check.
     async fn describe(&self) -> Result<NodeDescription, EngineError>;

@@ -149,6 +149,24 @@ pub async fn activate(
     finish_activation(engine, volume, &staging.name, work).await
 }
 
+/// Removes `volume`, and leaves its data in the staging volume, unless an earlier attempt has filled that.
+///
+/// # Errors
+/// Fails if the staging volume is gone, or if the engine cannot remove `volume`.
+pub async fn recycle(
+    engine: &dyn Volumes,
+    volume: &VolumeName,
+    staging: &StagingVolume,
+    work: &VolumeWork,
+) -> Result<(), VolumeFailure> {
+    verify(engine, staging).await?;
+    if staging_directory(engine, volume, &staging.name).await?.is_some_and(|directory| directory.is_empty) {
+        engine.volume_exchange(volume, &staging.name, work).await?;
+    }
+    engine.volume_finish_exchange(volume, &staging.name, work).await?;
+    engine.volume_remove(volume).await
+}
+
 /// Creates `volume` with the labels that [`stage`] saved, unless it exists.
 ///
 /// # Errors

@@ -38,6 +38,13 @@ declare! {
                 [`node reboot`](../guides/high-availability.md#reboot-servers) works on it",
             default: "None",
         }
+        DRAIN_TO = "swarmlite.drain-to" {
+            objects: &[Node], value: Text, flag: Flag::None,
+            set_by: Admin, in_copy: NotInStack, in_bundle: Shown,
+            description: "The ID of the node that receives the volumes during a \
+                [drain](../guides/high-availability.md#drain-a-node) (set by `node update --to`)",
+            default: "The swarm chooses",
+        }
         CERTIFICATE = "swarmlite.certificate" {
             objects: &[Secret], value: Text, flag: Flag::None,
             set_by: Admin, in_copy: Removed(Some("the proxy does not serve the certificates in the copy's secrets")),

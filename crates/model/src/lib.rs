@@ -53,6 +53,7 @@ mod identity_claim;
 mod image;
 mod image_lookup;
 mod image_reference;
+mod lease;
 mod listeners;
 mod local_data;
 mod logs;
@@ -161,6 +162,7 @@ pub use identity_claim::{CloneRule, DaemonRun, IdentityClaim};
 pub use image::{Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, UnsupportedPlatform, check_platforms, image_key};
 pub use image_lookup::{ImageAccess, ImageQuery, RegistryAnswer, is_rate_limit};
 pub use image_reference::{ImageReference, familiar_name};
+pub use lease::{Lease, LeaseIntent, LeaseRequest, LeaseResponse, LeaseState};
 pub use listeners::{Listeners, most_common_route_port};
 pub use local_data::{
     AnonymousMount, AnonymousVolumes, CopyOrigin, DataSource, LeftData, Parked, PathLocation, ServiceData, TaskData,

@@ -210,6 +210,9 @@ pub struct NodeStatus {
     /// Set while the node's assignments are newer than the swarm's state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newer_state: Option<Box<crate::NewerState>>,
+    /// The lease on the node's volumes that have a standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<Box<crate::Lease>>,
 }
 
 /// A node's state.

@@ -14,6 +14,9 @@ pub type StackCopies = BTreeMap<String, StackCopy>;
 pub struct StackCopy {
     /// The stack whose data the volumes start with, or empty if they start empty.
     pub source: String,
+    /// Whether that data is in the source's stale copies with [lost writes](crate::Staleness::loss), and not in backups.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_lost_writes: bool,
     /// Whether the leader created the copy for a restore drill.
     pub is_drill: bool,
     /// The time of the first deployment.

@@ -66,6 +66,13 @@ impl Volume {
         }))
     }
 
+    /// Returns the copy with the writes that the swarm has given up last, unless a user has dealt with all such losses.
+    pub fn lost_writes(&self) -> Option<(UnusedCopy<'_>, Timestamp, WriteLoss)> {
+        let losses =
+            self.unused_copies().filter_map(|copy| Some((copy, copy.staleness?.used_until, copy.staleness?.loss?)));
+        losses.max_by_key(|(_, until, _)| *until)
+    }
+
     /// Records that the current data now ends at `time`, or has nothing in common with earlier data. The source of a
     /// later move then has writes that the current data lacks.
     pub fn rewind_to(&mut self, time: Option<Timestamp>) {

@@ -83,11 +83,15 @@ pub struct OperationDetails {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state_failure: Option<String>,
     /// For a move to the node of a [`crate::Standby`], the staging volumes of its spare side, which have most of the data.
+    /// For a removal, the staging volumes of a new standby, which receive the data instead of the collector.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub staged_in: BTreeMap<VolumeName, VolumeName>,
     /// For a restore from a standby, the time of its data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby_time: Option<Timestamp>,
+    /// The standbys that the operation has closed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub closed: Vec<crate::StandbyId>,
 }
 
 /// The rollback that the leader commits while a restore has stopped the stack.
@@ -120,6 +124,8 @@ pub enum RestoreFrom {
     StaleCopies(BTreeMap<VolumeName, VolumeName>),
     /// No data. The target's stale copies get other names, so that tasks start there with empty volumes.
     Empty,
+    /// For a stack copy, stale copies of other volumes. Maps a volume to the node and the name of its data.
+    OtherVolumes(BTreeMap<VolumeName, (NodeId, VolumeName)>),
 }
 
 /// The work of a [`VolumeOperation`].
@@ -162,10 +168,12 @@ pub enum OperationTrigger {
     Drain,
     /// A backup schedule.
     Schedule,
-    /// The source node was lost, and the services have the policy [`crate::OnNodeLoss::Restore`].
+    /// The source node was lost, and the services' [`crate::OnNodeLoss`] does not wait for it.
     NodeLoss,
     /// A [`crate::StackCopy`] needs its data, or is being removed.
     Copy,
+    /// A [`crate::Standby`] takes over from a host that is shutting down, or starts with a stale copy.
+    Standby,
 }
 
 /// The phases of a [`VolumeOperation`], in order. An operation skips the phases that its kind does not need.
@@ -349,6 +357,7 @@ impl OperationTrigger {
             OperationTrigger::Schedule => "schedule",
             OperationTrigger::NodeLoss => "node-loss",
             OperationTrigger::Copy => "copy",
+            OperationTrigger::Standby => "standby",
         }
     }
 }

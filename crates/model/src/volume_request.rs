@@ -153,6 +153,13 @@ pub enum VolumeRequest {
         /// An absolute path on the engine's host.
         directory: String,
     },
+    /// Removes a volume like [`VolumeRequest::Remove`], but leaves its data in an empty staging volume.
+    Recycle {
+        /// The volume.
+        volume: VolumeName,
+        /// Its staging volume.
+        staging: StagingVolume,
+    },
     /// Removes a volume that no running container mounts, and keeps its data as a [`crate::RetiredVolume`]. Succeeds if
     /// it does not exist. Returns [`VolumeResponse::Done`].
     Remove {

@@ -33,6 +33,7 @@ use api::{EngineDial, UnixEngine};
 use async_trait::async_trait;
 use engine::embedded::EmbeddedOptions;
 use engine::{DockerEngine, DockerOptions, EmbeddedEngine, Engine};
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use model::GenericResource;
 use seams::{BoxStream, Tasks};
@@ -86,9 +87,20 @@ pub enum EngineChoice {
         data_path: Option<DataPathConfig>,
         /// The host's HTTP proxy process.
         proxy: ProxyConfig,
+        /// See [`DockerOptions::watchdog`].
+        watchdog: Vec<std::ffi::OsString>,
     },
     /// The embedded engine, which simulates containers in memory.
     Embedded,
+}
+
+/// The reason why the daemon is asked to stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    /// The containers keep running.
+    Daemon,
+    /// The whole host is shutting down.
+    Host,
 }
 
 /// How long open API connections and the node may take to stop.
@@ -102,7 +114,7 @@ pub async fn run(
     ready: impl FnOnce() + Send,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), DaemonError> {
-    run_with_socket(None, config, Box::new(ready), Box::pin(stop)).await
+    run_with_socket(None, config, Box::new(ready), Box::pin(stop.map(|()| Stop::Daemon))).await
 }
 
 /// Like [`run`], but serves the API on a socket from a service manager, if one is given. That socket outlives the
@@ -111,7 +123,7 @@ pub fn run_with_socket<'a>(
     inherited: Option<UnixListener>,
     config: DaemonConfig,
     ready: Box<dyn FnOnce() + Send + 'a>,
-    stop: BoxFuture<'a, ()>,
+    stop: BoxFuture<'a, Stop>,
 ) -> BoxFuture<'a, Result<(), DaemonError>> {
     Box::pin(async move {
         let _lock = lock(&config.data_dir)?;
@@ -207,7 +219,12 @@ pub fn run_with_socket<'a>(
         ready();
         let broken = tokio::select! {
             biased;
-            () = stop => None,
+            stop = stop => {
+                if stop == Stop::Host {
+                    node.hand_over().await;
+                }
+                None
+            }
             reason = node.raft_broken() => Some(reason),
         };
         health.set_stopping();
@@ -250,12 +267,20 @@ async fn open_engine(
     env: &seams::Env,
 ) -> Result<(Arc<dyn Engine>, Option<Arc<dyn EngineDial>>), DaemonError> {
     let (engine, engine_api): (Arc<dyn Engine>, Option<Arc<dyn EngineDial>>) = match &config.engine {
-        EngineChoice::Docker { host, run_dir, .. } => {
+        EngineChoice::Docker { host, run_dir, watchdog, .. } => {
             let prefer_offline_images = std::env::var("DOCKER_SERVICE_PREFER_OFFLINE_IMAGE").is_ok_and(|v| v == "1");
             let (engine_host, run_dir, generic) = (host.clone(), run_dir.clone(), config.generic.clone());
-            let docker_config = logins::config_path();
-            let options = DockerOptions { host: engine_host, prefer_offline_images, run_dir, generic, docker_config };
-            (Arc::new(DockerEngine::new(&options)?), Some(engine_dial(host)))
+            let (docker_config, watchdog) = (logins::config_path(), watchdog.clone());
+            let options =
+                DockerOptions { host: engine_host, prefer_offline_images, run_dir, generic, docker_config, watchdog };
+            let engine = DockerEngine::new(&options)?;
+            // This cannot wait for the agent, because the node may be locked.
+            if let Err(error) = engine.resume_suspensions().await {
+                tracing::error!(
+                    "failed to start the process that suspends containers when this node's lease expires: {error}"
+                );
+            }
+            (Arc::new(engine), Some(engine_dial(host)))
         }
         EngineChoice::Embedded => {
             let generic = config.generic.clone();

@@ -193,6 +193,7 @@ impl Manager {
         );
         let reports = LeaderReports::new(parts.env.clock.clone(), parts.dispatcher_bug);
         let manager_client = Arc::new(ManagerClient {
+            store: client.clone(),
             raft: raft.clone(),
             views: views.clone(),
             channels: parts.channels.clone(),
@@ -424,6 +425,7 @@ impl raft::Dial for PeerDial {
 
 /// A client for the leader and the other managers.
 struct ManagerClient {
+    store: Arc<RaftStore>,
     raft: Raft<TokioRuntime>,
     views: watch::Receiver<RaftView>,
     channels: Channels,
@@ -432,6 +434,10 @@ struct ManagerClient {
 
 #[async_trait]
 impl LeaderClient for ManagerClient {
+    fn is_lagging(&self, raft_id: u64) -> bool {
+        self.store.is_lagging(raft_id)
+    }
+
     async fn report(&self, request: ReportRequest) -> Result<Accepted, ReportError> {
         use pb::report_response::Outcome;
         let view = self.views.borrow().clone();

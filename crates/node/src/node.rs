@@ -143,6 +143,8 @@ const RAFT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for its background tasks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long [`Node::hand_over`] may delay the shutdown of the host.
+pub const HANDOVER_TIMEOUT: Duration = Duration::from_mins(5);
 
 // === impl Node ===
 
@@ -281,6 +283,17 @@ impl Node {
             waits_for_space: false,
             storage: healing::StorageCondition::Intact,
         }
+    }
+
+    /// Moves the node's stacks to their standbys, because the host is shutting down.
+    pub fn hand_over(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(member) = self.member()
+                && tokio::time::timeout(HANDOVER_TIMEOUT, member.hand_over()).await.is_err()
+            {
+                tracing::warn!("not all stacks have reached their standbys in time; they wait until this host returns");
+            }
+        })
     }
 
     /// Transfers leadership and closes everything. Containers keep running, and the membership stays on disk.

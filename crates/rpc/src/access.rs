@@ -67,6 +67,7 @@ pub const TABLE: &[AccessRule] = &[
     rule("/swarmlite.dispatcher.v1.Dispatcher/ReportPlaces", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.dispatcher.v1.Dispatcher/CheckImages", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.dispatcher.v1.Dispatcher/ListData", RequiredRole::Member, RpcKind::Unary),
+    rule("/swarmlite.dispatcher.v1.Dispatcher/RenewLease", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.dispatcher.v1.Dispatcher/WatchServices", RequiredRole::Member, RpcKind::Streaming),
     rule("/swarmlite.history.v1.History/Compare", RequiredRole::Certified, RpcKind::Unary),
     rule("/swarmlite.logs.v1.Logs/Listen", RequiredRole::Member, RpcKind::Streaming),

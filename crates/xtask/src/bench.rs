@@ -32,6 +32,7 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
                     38 commands to protect and to rebuild    39 requests during a backup of PostgreSQL
                     40 recover compared with restic restore  41 backups of a stack compared with restic
                     42 everyday commands and a crash compared with Docker Compose
+                    43 PostgreSQL with a standby             44 rebooting three servers
 --quick            run fewer rounds, in one pass
 --passes N         let the products take turns N times, each time on a new cluster (default: 3)
 --no-swarm         skip Docker Swarm
@@ -42,7 +43,7 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
 --binary PATH      measure this binary instead of building one
 --baseline PATH    in row 29, let root use this earlier build; without it, both users are audited
 
-Docker Swarm, Nomad, and rows 3 to 7, 9, 12, 13, 15, 16, 18 to 27, 29 to 35 and 37 to 42, require root: they start
+Docker Swarm, Nomad, and rows 3 to 7, 9, 12, 13, 15, 16, 18 to 27, 29 to 35 and 37 to 44, require root: they start
 temporary engines in network namespaces. All products then use the Docker Engine of Debian unstable, which is downloaded
 into the target directory. Without root, rows 3 to 7, 9, 12 and 13 use DOCKER_HOST or /var/run/docker.sock.
 ";

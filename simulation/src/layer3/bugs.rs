@@ -65,11 +65,15 @@ pub enum Bug {
     IgnoreMarks,
     /// A standby's round overwrites the last complete one.
     OverwriteRound,
+    /// A failover does not wait for the expiry of the lease.
+    SkipLeaseWait,
+    /// A failover reports that the standby was up to date.
+    HideLostWrites,
 }
 
 impl Bug {
     /// All injected bugs.
-    pub const ALL: [Bug; 29] = [
+    pub const ALL: [Bug; 31] = [
         Bug::AckBeforeSync,
         Bug::DropChecks,
         Bug::StaleAssignments,
@@ -99,7 +103,12 @@ impl Bug {
         Bug::NeverRegroup,
         Bug::IgnoreMarks,
         Bug::OverwriteRound,
+        Bug::SkipLeaseWait,
+        Bug::HideLostWrites,
     ];
+
+    /// The bugs that only the standby scenario detects. Each of them selects that scenario.
+    pub const OF_STANDBYS: &[Bug] = &[Bug::OverwriteRound, Bug::SkipLeaseWait, Bug::HideLostWrites];
 
     /// The bugs that only the restore scenario detects. Each of them selects that scenario.
     pub const OF_RESTORES: &[Bug] = &[Bug::IgnoreForks, Bug::SkipWitnesses, Bug::NeverRegroup];
@@ -139,6 +148,8 @@ impl Bug {
             Bug::NeverRegroup => "never-regroup",
             Bug::IgnoreMarks => "ignore-marks",
             Bug::OverwriteRound => "overwrite-round",
+            Bug::SkipLeaseWait => "skip-lease-wait",
+            Bug::HideLostWrites => "hide-lost-writes",
         }
     }
 
@@ -183,6 +194,8 @@ impl Bug {
             | Bug::NeverRegroup
             | Bug::IgnoreMarks
             | Bug::OverwriteRound
+            | Bug::SkipLeaseWait
+            | Bug::HideLostWrites
             | Bug::SkipEncryptionStages
             | Bug::OfferEarly => &[],
         }
@@ -222,6 +235,8 @@ impl Bug {
             Bug::NeverRegroup => bugs.history.never_regroup = BugSwitch::ON,
             Bug::IgnoreMarks => bugs.agent.ignore_marks = BugSwitch::ON,
             Bug::OverwriteRound => bugs.control.overwrite_round = BugSwitch::ON,
+            Bug::SkipLeaseWait => bugs.control.skip_lease_wait = BugSwitch::ON,
+            Bug::HideLostWrites => bugs.control.hide_lost_writes = BugSwitch::ON,
             Bug::SkipEncryptionStages => bugs.dispatcher.skip_encryption_stages = BugSwitch::ON,
             Bug::OfferEarly => bugs.dispatcher.offer_early = BugSwitch::ON,
         }

@@ -71,6 +71,8 @@ struct DaemonState {
 pub enum DaemonSignal {
     /// Shut down gracefully, as on SIGTERM.
     Stop,
+    /// Like `Stop`, at a shutdown of the host.
+    HandOver,
     /// Simulate being descheduled for this long. All timers that expire in that time fire together.
     Stall(Duration),
     /// Report traffic, as the node's proxy does.
@@ -170,6 +172,10 @@ impl SimHost {
                 DaemonSignal::Stall(duration) => tokio::time::advance(duration).await,
                 DaemonSignal::Traffic(sample) => node.record_traffic(sample),
                 DaemonSignal::Stop => break,
+                DaemonSignal::HandOver => {
+                    node.hand_over().await;
+                    break;
+                }
             }
         }
         node.shutdown().await;

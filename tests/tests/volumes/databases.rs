@@ -198,6 +198,11 @@ impl Writer {
         wait::until_sync("the database has stopped", ANSWER_TIMEOUT, check).await
     }
 
+    /// Returns the last acknowledged row.
+    pub(crate) fn acknowledged(&self) -> u64 {
+        self.log().acknowledged
+    }
+
     /// Returns the duration of the slowest request since the last call.
     pub(crate) fn take_slowest(&self) -> Duration {
         std::mem::take(&mut self.log().slowest)

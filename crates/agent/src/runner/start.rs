@@ -1,6 +1,7 @@
 //! Starts a task's container, and recreates it if `docker system prune` removed something that it needs.
 
 use super::{Runner, TaskDirective, variables};
+use crate::lease;
 use crate::step::ObservedContainer;
 use engine::{Blame, EngineError};
 use model::{Attachment, StartFault, Task};
@@ -89,6 +90,11 @@ impl Runner {
         self.claim_name(directive).await;
 
         crate::marks::raise_paths(&self.context, &directive.task).await;
+        while self.directives.borrow().goal.is_live()
+            && !lease::admit(&self.context, &self.worker, &directive.task).await
+        {
+            tokio::time::sleep(lease::RETRY_DELAY).await;
+        }
         let (permit, context) = (self.acquire_permit().await, Arc::clone(&self.context));
         // The task may have been stopped meanwhile, and its successor may already be using the volumes.
         if !self.directives.borrow().goal.is_live() {

@@ -54,6 +54,7 @@ impl Runner {
         if has_quorum
             || !self.context.engine.exited_on_its_own(&container.id).await.is_ok_and(|on_its_own| on_its_own)
             || self.directives.borrow().goal != TaskGoal::Running
+            || !crate::lease::admit(&self.context, &self.worker, task).await
         {
             return false;
         }

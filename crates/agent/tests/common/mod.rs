@@ -309,6 +309,13 @@ impl Dispatcher for MockManager {
         Ok(Response::new(proto::ReportPlacesResponse {}))
     }
 
+    async fn renew_lease(
+        &self,
+        _: Request<proto::RenewLeaseRequest>,
+    ) -> Result<Response<proto::RenewLeaseResponse>, Status> {
+        Err(Status::unimplemented("this manager grants no leases"))
+    }
+
     async fn list_data(&self, _: Request<proto::ListDataRequest>) -> Result<Response<proto::ListDataResponse>, Status> {
         Ok(Response::new(proto::ListDataResponse::default()))
     }

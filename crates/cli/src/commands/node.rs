@@ -122,6 +122,9 @@ pub(crate) struct UpdateArgs {
     role: Option<String>,
     #[command(flatten)]
     plan: PlanFlag,
+    /// With --availability drain, the node that receives the volumes (default: the swarm chooses)
+    #[arg(long, value_name = "node", requires = "availability")]
+    to: Option<String>,
     /// With --availability drain, wait until the node's tasks and volumes have left
     #[arg(long, conflicts_with_all = ["plan", "role"], requires = "availability")]
     wait: bool,
@@ -380,8 +383,16 @@ async fn change_role(ctx: &Context, args: &RoleChangeArgs, role: &str) -> Result
 }
 
 async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
-    if args.wait && !args.availability.as_ref().is_some_and(|value| value.eq_ignore_ascii_case("drain")) {
-        return Err(CliError::text("--wait waits for the end of a drain: use it with --availability drain"));
+    let is_drain = args.availability.as_ref().is_some_and(|value| value.eq_ignore_ascii_case("drain"));
+    if (args.wait || args.to.is_some()) && !is_drain {
+        return Err(CliError::text("--wait and --to apply only to a drain: use them with --availability drain"));
+    }
+    let target = match &args.to {
+        Some(name) => Some(node_id(ctx, name).await?),
+        None => None,
+    };
+    if target.is_some() && target == Some(node_id(ctx, &args.node).await?) {
+        return Err(CliError::text("--to names the drained node itself: choose another node"));
     }
     modify_node(ctx, &args.node, args.plan, args.role.is_some(), |spec| {
         if let Some(role) = &args.role {
@@ -393,6 +404,8 @@ async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
         }
         if let Some(availability) = &args.availability {
             spec.availability = opts::availability(availability).map_err(CliError::Text)?;
+            spec.labels.remove(labels::DRAIN_TO);
+            spec.labels.extend(target.clone().map(|id| (labels::DRAIN_TO.to_owned(), id)));
         }
         spec.labels.extend(args.label_add.iter().cloned());
         match args.public_addr.as_deref() {
@@ -409,11 +422,14 @@ async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
     })
     .await?;
     if args.wait {
-        let node: Node = ctx.client.get(&format!("/nodes/{}", escape(&resolve(ctx, &args.node).await?)), &[]).await?;
-        provision::reboot::wait_until_empty(ctx, &node.id).await?;
+        provision::reboot::wait_until_empty(ctx, &node_id(ctx, &args.node).await?).await?;
         ctx.note("All tasks and volumes have left the node.");
     }
     if args.plan.plan { Ok(()) } else { ctx.line(&args.node) }
+}
+
+async fn node_id(ctx: &Context, name: &str) -> Result<String, CliError> {
+    Ok(ctx.client.get::<Node>(&format!("/nodes/{}", escape(&resolve(ctx, name).await?)), &[]).await?.id)
 }
 
 fn pretty(raw: &[u8]) -> Result<String, CliError> {

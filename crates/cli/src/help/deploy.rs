@@ -12,7 +12,7 @@ const COMMON_FLAGS: &[(&str, &str)] = &[
     ("prune", "Remove services that the file no longer has"),
     ("yes", "Ask no question, and override the guards"),
 ];
-const COPY_FLAGS: &[&str] = &["cron", "data-from", "fresh", "share", "ttl"];
+const COPY_FLAGS: &[&str] = &["cron", "data-from", "fresh", "lost-writes", "share", "ttl"];
 
 /// Puts the examples and the common flags first, and leaves the other flags to `--help`.
 pub(super) fn arrange(command: Command) -> Command {

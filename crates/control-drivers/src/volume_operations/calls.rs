@@ -74,13 +74,13 @@ impl Attempt<'_> {
                 (Move, Preparing) | (Backup(_), Copying | OperationPhase::Finalizing)
             );
         if result.has_marked {
-            self.mark_source().await?;
+            self.mark_source(|_| None, self.operation.meta.created_at).await?;
         }
         let (out, from) = (&mut result, &self.operation.details.restore_from);
         match (&self.operation.kind, self.operation.phase) {
             // A stale copy takes the place of the staging volume, and must survive a failure.
             (_, CleaningUp) if matches!(from, RestoreFrom::StaleCopies(_)) => Ok(()),
-            (_, Copying) if *from != RestoreFrom::Backup => Ok(()),
+            (_, Copying) if *from != RestoreFrom::Backup => self.copy_other_volumes(out).await,
             (Move | Restore { .. }, Activating | CleaningUp) => self.resolve_staging(out).await,
             (Move, Preparing) => self.prepare_move(out).await,
             (Move, Copying) => self.copy(CopyPass::Live, out).await,
@@ -95,7 +95,7 @@ impl Attempt<'_> {
             (StateBackup, CleaningUp) => self.expire_state(out).await,
             (StateBackup, _) => self.back_up_state(out).await,
             (OperationKind::RepositoryCheck { part, parts }, _) => self.check_repository(*part, *parts, out).await,
-            (Remove { copies, .. }, _) => self.remove(copies).await,
+            (Remove { copies, .. }, _) => self.remove(copies, out).await,
         }?;
         Ok(result)
     }
@@ -139,6 +139,7 @@ impl Attempt<'_> {
             RestoreFrom::Backup => {}
             RestoreFrom::StaleCopies(copies) => return self.prepare_stale_copies(copies, result).await,
             RestoreFrom::Empty => return self.prepare_empty_volumes(result).await,
+            RestoreFrom::OtherVolumes(copies) => return self.prepare_other_volumes(copies, result).await,
         }
         // The backups of a stack were chosen with its point.
         if self.operation.restored_stack().is_none() {
@@ -208,7 +209,10 @@ impl Attempt<'_> {
             let VolumeResponse::Staged(staging) = response? else { return Err(unexpected_response()) };
             volume.staging = Some(staging);
         }
-        let has_images = self.operation.source == self.operation.target || self.operation.details.undoes.is_some();
+        let details = &self.operation.details;
+        let has_images = self.operation.source == self.operation.target
+            || details.undoes.is_some()
+            || details.standby_time.is_some();
         // A stack copy has no running task whose downtime an early pull would shorten.
         if has_images || self.operation.trigger == OperationTrigger::Copy { Ok(()) } else { self.pull_images().await }
     }
@@ -326,11 +330,15 @@ impl Attempt<'_> {
 
     // === Removals ===
 
-    async fn remove(&self, copies: &[(NodeId, VolumeName)]) -> Outcome {
+    async fn remove(&self, copies: &[(NodeId, VolumeName)], result: &mut PhaseResult) -> Outcome {
         if self.operation.details.requires_current {
             self.check_current_copy(copies).await?;
         }
         for (node, volume) in copies {
+            if self.operation.details.staged_in.contains_key(volume) {
+                result.volumes.entry(volume.clone()).or_default().staging = self.recycle(node, volume).await?;
+                continue;
+            }
             let owner = self.operation.volumes.keys().next().unwrap_or(volume);
             let facts = undelete::removal_facts(self.snapshot, owner, node, volume);
             self.call(node, VolumeRequest::Remove { volume: volume.clone(), facts }).await?;

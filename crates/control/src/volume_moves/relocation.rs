@@ -8,7 +8,8 @@ use crate::eligibility::is_down;
 use crate::volume_location::{node_name, on_node_loss};
 use compact::{Collect, Sort};
 use model::{
-    NodeId, OnNodeLoss, OperationKind, OperationOutcome, OperationTrigger, Timestamp, VolumeName, VolumeOperation,
+    Availability, NodeId, OnNodeLoss, OperationKind, OperationOutcome, OperationTrigger, Timestamp, VolumeName,
+    VolumeOperation,
 };
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -77,7 +78,8 @@ pub fn drain_plan(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, _now: T
 }
 
 /// Chooses a target on which no recent attempt failed. If attempts have failed on every suitable node, avoids only the
-/// node that was tried last, and above all the nodes on which the tasks did not run.
+/// node that was tried last, and above all the nodes on which the tasks did not run. A drain that names its target gets
+/// no other.
 pub fn choose_target(
     snapshot: &Snapshot,
     group: &Group<'_>,
@@ -85,6 +87,16 @@ pub fn choose_target(
     failed_attempts: &[&Arc<VolumeOperation>],
 ) -> Result<NodeId, String> {
     group.require_pinned().map_err(|error| error.to_string())?;
+    let drained =
+        snapshot.node(source).filter(|node| node.spec.availability == Availability::Drain && !is_down(Some(node)));
+    if let Some(named) = drained.and_then(|node| node.spec.labels.get(labels::DRAIN_TO)) {
+        let other = snapshot.nodes().find(|node| node.id.as_str() == named && node.id != *source);
+        let target = other.ok_or("the target of the drain is no other node of the swarm; drain the node again")?;
+        Targets::new(snapshot, group, Some(source), |_| true)
+            .validate(&target.id)
+            .map_err(|error| error.to_string())?;
+        return Ok(target.id.clone());
+    }
     let choose = |count: usize| {
         let mut avoid = rejecting_nodes(failed_attempts);
         avoid.extend(failed_attempts.iter().take(count).filter_map(|o| o.target.clone()));

@@ -72,7 +72,7 @@ impl<'a> Targets<'a> {
     }
 
     /// Like [`Targets::choose`], but takes `preferred` regardless of its load.
-    pub(super) fn choose_preferring(
+    pub fn choose_preferring(
         mut self,
         preferred: Option<&NodeId>,
         avoid: &BTreeSet<NodeId>,

@@ -5,12 +5,9 @@ use control::eligibility::is_down;
 use control::volume_location::{node_name, on_node_loss};
 use features::backup_scope::status_of;
 use features::standby::{self, Need};
-use model::{OnNodeLoss, Timestamp};
+use model::{OnNodeLoss, Round, Timestamp};
 use std::time::Duration;
 use store::Snapshot;
-
-/// A standby of this age has stopped following its source.
-pub(crate) const STANDBY_AGE_MAX: Duration = Duration::from_mins(5);
 
 /// The cost of losing one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,8 +18,10 @@ pub struct NodeLoss {
     pub cost: String,
     /// The step that lowers the cost, or the reason why there is no recent standby.
     pub remedy: Option<String>,
-    /// The node and the time of the standby.
-    pub standby: Option<(String, Timestamp)>,
+    /// The standby's node, and its last round.
+    pub standby: Option<(String, Round)>,
+    /// Whether the standby would take over without a command.
+    pub is_automatic: bool,
 }
 
 /// Returns a duration in its largest whole unit.
@@ -42,29 +41,30 @@ pub fn of_stack(snapshot: &Snapshot, stack: &str, now: Timestamp) -> Vec<NodeLos
     }
     let is_wanted = standby::is_wanted(snapshot, &services);
     let describe = |need: Need<'_>| {
-        let best =
-            standby::best(snapshot, &need) // Without the label, a standby is about to be deleted, unless its source is down.
-                .filter(|_| need.obstacle.is_none() && (is_wanted || is_down(snapshot.node(&need.source))));
-        let standby = best.and_then(|own| Some((node_name(snapshot, &own.node).to_owned(), own.round.as_ref()?.time)));
-        let cost = match &standby {
-            Some((node, time)) => format!(
-                "down until you run `swarmlite stack failover {stack}`; the standby on node {node} is {} old",
-                age(now.since(*time))
+        // Without the label, a standby is about to be deleted, unless its source is down.
+        let best = need.best().filter(|_| is_wanted || is_down(snapshot.node(&need.source)));
+        let standby = best.map(|(own, round)| (node_name(snapshot, &own.node).to_owned(), round.clone()));
+        let needs_command = if is_wanted { need.needs_command(now) } else { Some("no service asks for a failover") };
+        let cost = match (standby.as_ref().map(|(node, round)| (node, age(now.since(round.time)))), needs_command) {
+            (Some((node, age)), None) => format!("continues on node {node} by itself; the standby there is {age} old"),
+            (Some((node, age)), Some(reason)) => format!(
+                "down until you run `swarmlite stack failover {stack}`, because {reason}; the standby on node {node} is {age} old"
             ),
-            None => without_standby(snapshot, &need, now),
+            (None, _) => without_standby(snapshot, &need, now),
         };
         let remedy = match (is_wanted, &standby) {
-            (true, Some((_, time))) if now.since(*time) < STANDBY_AGE_MAX / 2 => None,
-            (true, Some(_)) => need.problem(snapshot, now).map(|problem| format!("it gets no new rounds: {problem}")),
+            (true, Some((_, round))) if now.since(round.time) < standby::AGE_MAX / 2 => None,
+            (true, Some(_)) => need.problem(now).map(|problem| format!("it gets no new rounds: {problem}")),
             (true, None) => Some(format!(
                 "it has no standby: {}",
-                need.problem(snapshot, now).unwrap_or_else(|| "the first round is in progress".into())
+                need.problem(now).unwrap_or_else(|| "the first round is in progress".into())
             )),
             (false, _) => (snapshot.nodes().len() > 1).then(|| {
                 format!("for a standby on another node, give a service the label {}=failover", OnNodeLoss::LABEL)
             }),
         };
-        NodeLoss { node: node_name(snapshot, &need.source).to_owned(), cost, remedy, standby }
+        let is_automatic = standby.is_some() && needs_command.is_none();
+        NodeLoss { node: node_name(snapshot, &need.source).to_owned(), cost, remedy, standby, is_automatic }
     };
     standby::needs_of(snapshot, stack).into_iter().map(describe).collect()
 }

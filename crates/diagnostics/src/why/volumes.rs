@@ -26,9 +26,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, slots: &Slots, now: 
     let policy = on_node_loss(snapshot, service);
     let on_loss = match policy {
         OnNodeLoss::Wait => "down, the task waits for it; if it is drained, the volume moves",
-        OnNodeLoss::Failover => {
-            "down, the task waits for it or for `swarmlite stack failover`; if it is drained, the volume moves"
-        }
+        OnNodeLoss::Failover => "down, the stack continues from its standby; if it is drained, the volume moves",
         OnNodeLoss::Restore => {
             "down or removed, the volume is restored from its latest backup after the service's restore-after delay; \
              if it is drained, the volume moves"

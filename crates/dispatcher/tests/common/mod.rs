@@ -62,6 +62,10 @@ pub struct TestLeaderClient {
 
 #[async_trait]
 impl LeaderClient for TestLeaderClient {
+    fn is_lagging(&self, _: u64) -> bool {
+        false
+    }
+
     async fn report(&self, request: ReportRequest) -> Result<Accepted, ReportError> {
         if *self.disconnected.lock() {
             return Err(ReportError::Unavailable { reason: "cut".into() });

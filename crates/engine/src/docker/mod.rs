@@ -21,6 +21,7 @@ pub(crate) mod registry;
 mod remount;
 mod sockets;
 mod start_check;
+pub(crate) mod suspension;
 mod thread;
 mod tmpfs;
 mod usage;
@@ -77,6 +78,9 @@ pub struct DockerOptions {
     /// Path of Docker's `config.json`, which holds the node's own registry logins. They are tried when a registry
     /// rejects a pull.
     pub docker_config: Option<PathBuf>,
+    /// The command that calls [`crate::run_watchdog`] with the file that is appended to it. Without one, the engine cannot
+    /// suspend containers.
+    pub watchdog: Vec<std::ffi::OsString>,
 }
 
 /// A client for a Docker Engine. It connects on the first call, and clones share their state.
@@ -111,6 +115,8 @@ pub struct DockerEngine {
     /// The Unix times of each container's latest freezes.
     frozen_periods: Arc<Mutex<BTreeMap<String, Vec<std::ops::Range<Duration>>>>>,
     captures: Arc<volumes::Captures>,
+    watchdog: Vec<std::ffi::OsString>,
+    suspension: Arc<Mutex<suspension::State>>,
     /// The last point of each series.
     parents: Arc<Mutex<BTreeMap<PointSeries, restic::Parent>>>,
     /// The services that Compose may not start.
@@ -141,6 +147,7 @@ impl Default for DockerOptions {
             run_dir: "/run/swarmlite".into(),
             generic: Vec::new(),
             docker_config: None,
+            watchdog: Vec::new(),
         }
     }
 }
@@ -194,6 +201,8 @@ impl DockerEngine {
             freezer: Arc::default(),
             frozen_periods: Arc::default(),
             captures: Arc::default(),
+            watchdog: options.watchdog.clone(),
+            suspension: Arc::default(),
             parents: Arc::default(),
             guarded: Arc::default(),
         })
@@ -494,11 +503,10 @@ impl Engine for DockerEngine {
         match self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await {
             Ok(response) => {
                 let non_local_volumes = self.non_local_volumes(&client, observe::named_volumes(&response)).await?;
-                let frozen = response.id.as_ref().and_then(|id| self.frozen_periods.lock().get(id).cloned());
-                Ok(Some(ContainerState {
-                    non_local_volumes,
-                    ..observe::state_after_freeze(response, &frozen.unwrap_or_default())
-                }))
+                let own = response.id.as_deref().unwrap_or_default();
+                let mut frozen = self.frozen_periods.lock().get(own).cloned().unwrap_or_default();
+                frozen.extend(self.suspended_period(own));
+                Ok(Some(ContainerState { non_local_volumes, ..observe::state_after_freeze(response, &frozen) }))
             }
             Err(EngineError::NotFound(_)) => Ok(None),
             Err(e) => Err(e),

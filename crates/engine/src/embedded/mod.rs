@@ -19,6 +19,7 @@ mod host;
 mod images;
 mod networks;
 mod plugins;
+mod suspension;
 mod usage;
 mod volumes;
 mod web_server;
@@ -109,6 +110,8 @@ pub(crate) struct State {
     sockets: Option<crate::Sockets>,
     listeners: Option<model::Listeners>,
     plugins: plugins::PluginTable,
+    /// The containers of each owner, and the time from which they are suspended.
+    suspensions: BTreeMap<String, (std::collections::BTreeSet<String>, Duration)>,
     usage: usage::UsageTable,
     volumes: volumes::VolumeTable,
 }

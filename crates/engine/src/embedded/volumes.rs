@@ -159,7 +159,8 @@ impl EmbeddedEngine {
     pub fn write_volume(&self, container: &str, volume: &str, write: &str) -> bool {
         self.inner.with(|s, now| {
             let is_running = s.containers.get(container, now).is_some_and(|c| c.phase == ContainerPhase::Running);
-            let is_allowed = is_running && can_write(s, container, volume) == Some(true);
+            let is_allowed =
+                is_running && !s.is_suspended(container, now) && can_write(s, container, volume) == Some(true);
             let Some(record) = s.volumes.by_name.get_mut(volume).filter(|_| is_allowed) else { return false };
             record.directory.writes.push(write.to_owned());
             if let Some(path) = &record.bound {

@@ -14,7 +14,7 @@ use control::volume_moves::OperationError;
 use control::volume_moves::group::{current_copies, locate, users};
 use model::{
     BackupInfo, BackupMethod, CopiedData, CopiedVolume, CopyPhase, NodeId, OperationKind, OperationOutcome,
-    OperationTrigger, ServiceName, StackCopy, VolumeName,
+    OperationTrigger, RestoreFrom, ServiceName, StackCopy, VolumeName,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
@@ -168,7 +168,18 @@ fn restore(pass: &Pass<'_>, name: &VolumeName) -> Result<Option<Step>, String> {
         return Ok(Some(settle(pass, batch.keys(), &CopiedData::Ready(None))));
     };
     let (backup_names, trigger) = (batch.clone(), Some(OperationTrigger::Copy));
-    let options = RestoreOptions { backup_names, trigger, ..RestoreOptions::default() };
+    let lost = batch.iter().filter_map(|(name, from)| Some((name, from.as_ref()?))).map(|(name, from)| {
+        let (stale, ..) = snapshot.volume(from).and_then(|volume| volume.lost_writes()).ok_or(from)?;
+        Ok::<_, &VolumeName>((name.clone(), (stale.node.clone(), stale.name.clone())))
+    });
+    let from = match copy.has_lost_writes.then(|| lost.collect()) {
+        None => RestoreFrom::Backup,
+        Some(Ok(copies)) => RestoreFrom::OtherVolumes(copies),
+        Some(Err(from)) => {
+            return Ok(Some(settle(pass, batch.keys(), &failed(&format!("volume {from} no longer has lost writes")))));
+        }
+    };
+    let options = RestoreOptions { backup_names, from, trigger, ..RestoreOptions::default() };
     match start_restore_with(snapshot, first, options, (pass.inputs.new_id)(), pass.inputs.now) {
         Ok(started) => {
             let names = started.operation.volumes.keys().cloned().collect();

@@ -8,7 +8,9 @@ use super::pass::store_copy;
 use crate::access::{Denial, Scope, image_name};
 use compact::Collect;
 use control::change::stack_copy::{has_expired, is_in_stack, require_new_volume};
+use control::change::stop::services_of;
 use control::volume_moves::group::current_copies;
+use control::volume_moves::require_reachable;
 use model::{Cluster, CopiedData, CopiedVolume, CopyPhase, Grant, StackCopy, Timestamp, VolumeName};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,6 +45,8 @@ pub struct CopyRequest {
     pub images: BTreeSet<String>,
     /// Whether the client will ask [`start`] for new backups.
     pub is_fresh: bool,
+    /// Whether a new copy starts with the source's lost writes instead of its backups.
+    pub has_lost_writes: bool,
 }
 
 /// The reason why a request about a copy is refused.
@@ -98,12 +102,16 @@ pub fn prepare(
         Some(old) => check_redeployment(stack, old, source).map(|()| old.clone()),
         None => check_creation(state, cluster, stack, source).map(|()| StackCopy {
             source: source.clone(),
+            has_lost_writes: request.has_lost_writes,
             created_at: now,
             is_confined: true,
             ..StackCopy::default()
         }),
     }
     .map_err(conflict)?;
+    if request.has_lost_writes {
+        check_lost_writes(state, stack, &copy).map_err(conflict)?;
+    }
     check_images(state, stack, request).map_err(conflict)?;
     // The removal of the copy deletes the listed images, so it lists only those that it creates.
     let pushed: BTreeSet<String> =
@@ -164,7 +172,7 @@ pub fn start(
         if let Some((scope, from)) = scope.as_ref().zip(origin.as_ref()) {
             scope.check_origin(source, &name, from).map_err(CopyError::Denied)?;
         }
-        let volume = match origin.as_ref().and_then(|from| first_step(state, from, is_fresh, now)) {
+        let volume = match origin.as_ref().and_then(|from| first_step(state, old, from, is_fresh, now)) {
             Some(data) => CopiedVolume { from: origin, data, is_live: false },
             None => {
                 without_backup = without_backup.or(origin);
@@ -175,7 +183,7 @@ pub fn start(
         copy.volumes.insert(name, volume);
     }
     if copy.volumes.values().all(|volume| volume.from.is_none()) {
-        if let Some(example) = without_backup {
+        if let Some(example) = without_backup.filter(|_| !copy.has_lost_writes) {
             return Err(CopyError::NoBackup(stack.to_owned(), source.clone(), example));
         }
         copy.volumes.values_mut().for_each(|volume| volume.data = CopiedData::Ready(None));
@@ -233,8 +241,17 @@ fn renewed(copy: StackCopy, phase: CopyPhase, now: Timestamp) -> StackCopy {
 }
 
 /// Returns the state in which a volume with the origin `from` begins, or `None` if there is no data to copy.
-fn first_step(state: &Snapshot, from: &VolumeName, is_fresh: bool, now: Timestamp) -> Option<CopiedData> {
+fn first_step(
+    state: &Snapshot,
+    copy: &StackCopy,
+    from: &VolumeName,
+    is_fresh: bool,
+    now: Timestamp,
+) -> Option<CopiedData> {
     let record = state.volume(from)?;
+    if copy.has_lost_writes {
+        return record.lost_writes().map(|_| CopiedData::Pending);
+    }
     if is_fresh && current_copies(record).next().is_some() {
         return Some(CopiedData::AwaitingBackup(now));
     }
@@ -308,6 +325,22 @@ fn check_redeployment(stack: &str, old: &StackCopy, source: &str) -> Result<(), 
         ));
     }
     Ok(())
+}
+
+/// Fails unless a node that is up has writes that the copy's source has lost.
+fn check_lost_writes(state: &Snapshot, stack: &str, copy: &StackCopy) -> Result<(), String> {
+    let source = &copy.source;
+    if !copy.has_lost_writes {
+        return Err(format!(
+            "it was created with other data; use another name, or first run `swarmlite stack rm {stack}`"
+        ));
+    }
+    let mounts = services_of(state, source).flat_map(|service| service.local_mounts(1));
+    let stale = Vec::from_iter(mounts.filter_map(|mount| Some(state.volume(&mount.name)?.lost_writes()?.0)));
+    if stale.is_empty() {
+        return Err(format!("stack {source} has no lost writes; omit --lost-writes to start with its backups"));
+    }
+    stale.iter().try_for_each(|own| require_reachable(state, own.node, own.host))
 }
 
 /// Fails if the copy would replace another stack's image: service `web` of the copy `shop-admin` has the same image

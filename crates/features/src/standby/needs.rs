@@ -23,7 +23,7 @@ pub struct Need<'a> {
     pub group: Group<'a>,
     /// The reason why the stack could not continue from a standby, with the remedy.
     pub obstacle: Option<String>,
-    snapshot: &'a Snapshot,
+    pub(super) snapshot: &'a Snapshot,
 }
 
 /// Returns true if the stack with these services should have a standby. A label on any of them replaces the swarm's policy.

@@ -9,6 +9,7 @@ use super::arrival::{self, Arrival};
 use super::limits::{ATTEMPTS_MAX, HOUR, may_repeat, timeout};
 use super::staging::staging_name;
 use super::{backup_result, damage, foreign, records, remove, repository_check, stack_switch};
+use crate::standby::{self, lease};
 use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_location::{host, node_name};
@@ -20,8 +21,9 @@ use model::OperationPhase::{
     Activating, CleaningUp, Copying, Finalizing, Finished, Preparing, Queued, Removing, Stopping,
 };
 use model::{
-    Availability, BackupMethod, CopyOrigin, NodeId, NodeState, OperationKind, OperationOutcome, OperationPhase,
-    OperationTrigger, RestoreFrom, Task, Timestamp, VolumeFailure, VolumeName, VolumeOperation, VolumeOperationId,
+    Availability, BackupMethod, CopyOrigin, LeaseState, NodeId, NodeState, OperationKind, OperationOutcome,
+    OperationPhase, OperationTrigger, RestoreFrom, Task, Timestamp, VolumeFailure, VolumeName, VolumeOperation,
+    VolumeOperationId,
 };
 use model::{PreviousData, StopCause};
 use seams::Backoff;
@@ -284,6 +286,11 @@ fn reason_to_abort(snapshot: &Snapshot, operation: &VolumeOperation, timed_out: 
         OperationTrigger::Drain => {
             !operation.holds_tasks() && source.is_some_and(|node| node.spec.availability != Availability::Drain)
         }
+        // Only the expired lease proves that the old instance does not run.
+        OperationTrigger::NodeLoss if operation.details.standby_time.is_some() => {
+            let lease = source.and_then(|node| lease::state_for(snapshot, &node.id, operation.volumes.keys()));
+            operation.phase < Activating && (lease != Some(LeaseState::Expired) || !is_down(source))
+        }
         OperationTrigger::NodeLoss => {
             // A service with the policy `start-empty` also leaves a drained node.
             let is_back = |node: &model::Node| match operation.details.restore_from {
@@ -292,7 +299,9 @@ fn reason_to_abort(snapshot: &Snapshot, operation: &VolumeOperation, timed_out: 
             };
             operation.phase < Activating && source.is_some_and(|node| is_back(node))
         }
-        OperationTrigger::User | OperationTrigger::Schedule | OperationTrigger::Copy => false,
+        OperationTrigger::User | OperationTrigger::Schedule | OperationTrigger::Copy | OperationTrigger::Standby => {
+            false
+        }
     };
     if cause_is_gone {
         return Some(OperationOutcome::Canceled);
@@ -310,11 +319,18 @@ fn reason_to_abort(snapshot: &Snapshot, operation: &VolumeOperation, timed_out: 
     })
 }
 
-/// Returns a task that may still use the volumes. A restore presumes that a task has ended if its node is down and the
-/// task has been told to stop.
+/// Returns a task that may still use the volumes. A restore presumes that a task has ended if its node is down, any
+/// lease of that node has expired, and the task has been told to stop.
 fn blocking_task<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> Option<&'a Task> {
     let is_restore = matches!(operation.kind, OperationKind::Restore { .. });
-    let is_presumed = |task: &Task| is_restore && !task.should_run() && is_on_lost_node(snapshot, task);
+    let has_lease =
+        |node: &NodeId| lease::state_for(snapshot, node, operation.volumes.keys()) == Some(LeaseState::Held);
+    let is_presumed = |task: &Task| {
+        is_restore
+            && !task.should_run()
+            && is_on_lost_node(snapshot, task)
+            && !task.node_id.as_ref().is_some_and(has_lease)
+    };
     let of_stack = || stack_switch::running_task(snapshot, operation.restored_stack()?);
     tasks_to_stop(snapshot, operation).map(AsRef::as_ref).find(|task| !is_presumed(task)).or_else(of_stack)
 }
@@ -495,6 +511,7 @@ fn succeed(snapshot: &Snapshot, mut operation: VolumeOperation, result: &PhaseRe
         arrival::revive_services(snapshot, &mut transaction, &operation);
     } else if let OperationKind::Remove { copies, .. } = &operation.kind {
         operation.volumes.keys().for_each(|name| remove::finish(snapshot, &mut transaction, name, copies));
+        standby::record_recycled(snapshot, &operation, &mut transaction);
         phase = Finished;
     }
     backup_result::record(snapshot, &mut transaction, &mut operation, result);
@@ -576,6 +593,7 @@ fn abort_to(
             records::write(snapshot, &mut transaction, volume);
         }
     }
+    standby::reopen_after(snapshot, operation, &mut transaction);
     if operation.target.is_some() && phase == Finished {
         for name in operation.volumes.keys() {
             records::remove_if_empty(snapshot, &mut transaction, name, operation);

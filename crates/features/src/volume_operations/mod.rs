@@ -46,7 +46,7 @@ pub use batch::Batch;
 pub use records::RESTORED_WITHOUT_SERVICE;
 pub use remove::{Removal, start_remove};
 pub use revert::{start_revert, start_revert_to_deleted};
-pub use standby::start_failover;
+pub use standby::{Handover, automatic_failover, create_standby, hand_over, start_failover};
 pub use start::{
     RestoreOptions, Started, estimate_downtime, start_backup, start_move, start_restore, start_restore_from,
     start_restore_with, start_state_backup, state_key,

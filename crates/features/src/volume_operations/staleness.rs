@@ -24,12 +24,14 @@ pub(super) fn record(
     let Some(target) = &operation.target else { return };
     let (is_move, restored) = (operation.kind == OperationKind::Move, restored_time(before, operation, target));
     let loss = restored.map_or(WriteLoss::Failover, WriteLoss::Restore);
+    let (stopped_at, standby_time) = (operation.stopped_at.unwrap_or(now), operation.details.standby_time);
     let left = operation.source.as_ref().map(|source| Staleness {
-        used_until: last_use(snapshot, source, operation.stopped_at.unwrap_or(now)),
+        // A node that is only cut off writes until its lease expires.
+        used_until: if standby_time.is_some() { now } else { last_use(snapshot, source, stopped_at) },
         has_unique_writes: !is_move,
-        loss: (!is_move && operation.trigger == OperationTrigger::NodeLoss)
-            .then_some(loss)
-            .or(operation.details.standby_time.map(WriteLoss::Standby)),
+        loss: standby_time
+            .map(WriteLoss::Standby)
+            .or((!is_move && operation.trigger == OperationTrigger::NodeLoss).then_some(loss)),
     });
     let is_in_place = operation.source == operation.target;
     let displaced = if is_in_place { left } else { before.copy_on(target).and_then(|copy| copy.staleness) };
@@ -54,7 +56,7 @@ fn restored_time(before: &Volume, operation: &VolumeOperation, target: &NodeId) 
             let chosen = before.unused_copies().find(|copy| copy.node == target && Some(copy.name) == copies.get(name));
             Some(chosen?.staleness?.used_until)
         }
-        RestoreFrom::Empty => None,
+        RestoreFrom::Empty | RestoreFrom::OtherVolumes(_) => None,
     }
 }
 

@@ -15,7 +15,8 @@ use control::volume_moves::{Targets, require_no_bound_paths, require_reachable};
 use model::DataSource;
 use model::{
     BackupMethod, Meta, NodeId, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, OperationVolume,
-    ServiceName, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation, VolumeOperationId, VolumeUsage,
+    RestoreFrom, ServiceName, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation, VolumeOperationId,
+    VolumeUsage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,6 +53,8 @@ pub struct RestoreOptions {
     /// The names under which the volumes' backups are stored. A volume with `None` is restored empty. A listed volume
     /// that has no data yet is restored too if it is linked. Other entries are ignored.
     pub backup_names: BTreeMap<VolumeName, Option<VolumeName>>,
+    /// The data that takes the place of backups.
+    pub from: RestoreFrom,
     /// The cause of the restore, if it is not a user's request.
     pub trigger: Option<OperationTrigger>,
 }
@@ -270,9 +273,11 @@ pub fn start_restore_with(
     now: Timestamp,
 ) -> Result<Started, OperationError> {
     check_restore_options(name, &options)?;
-    let RestoreOptions { at, backup_id, node, mut backup_names, trigger } = options;
+    let RestoreOptions { at, backup_id, node, mut backup_names, from, trigger } = options;
     let (node, trigger) = (node.as_ref(), trigger.unwrap_or(OperationTrigger::User));
-    credentials(snapshot).map_err(Invalid)?;
+    if from == RestoreFrom::Backup {
+        credentials(snapshot).map_err(Invalid)?;
+    }
     let volume = locate(snapshot, name);
     let copies = relevant_copies(snapshot, &volume);
     let source = match current_copies(&volume).find(|copy| Some(&copy.node) == node) {
@@ -331,7 +336,7 @@ pub fn start_restore_with(
             backup_names.entry(excluded.clone()).or_insert(None);
         }
     }
-    operation.details.backup_names = backup_names;
+    (operation.details.backup_names, operation.details.restore_from) = (backup_names, from);
     operation.details.backup_id = backup_id.map(|prefix| (name.clone(), prefix.to_ascii_lowercase()));
     create(snapshot, VolumeOperation { trigger, source: source.cloned(), target: Some(target), ..operation }, now)
 }

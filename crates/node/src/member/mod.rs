@@ -30,6 +30,8 @@ use crate::member::probe::Prober;
 use crate::storage::disk_keys::DiskKeys;
 use crate::storage::state::{Layout, Membership};
 use compact::Collect;
+use features::standby::lease;
+use futures::future::OptionFuture;
 
 use agent::{Agent, AgentConfig, NodeNetworks, SessionInfo, StateFileError};
 use api::{LocalState, LocalView, NotManager, SwarmError};
@@ -65,6 +67,8 @@ const METADATA_INTERVAL: Duration = Duration::from_secs(20);
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 /// How long a stopping follower waits for the leader to record that it is stopping.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a stopping manager waits until the leases that depend on it have ended.
+const LEASES_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the member's background tasks may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -542,19 +546,34 @@ impl Member {
         }
     }
 
+    /// Calls [`Agent::hand_over`], unless the agent has stopped.
+    pub(crate) async fn hand_over(&self) {
+        let handover = self.agent.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(Agent::hand_over);
+        OptionFuture::from(handover).await;
+    }
+
     /// Stops the member. Leadership is transferred, and containers keep running.
     pub(crate) async fn stop(&self) {
+        let release = self.agent.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(Agent::release_lease);
+        OptionFuture::from(release).await;
         // A follower forwards its own agent's goodbye, without which the restart would look like a power cut. A new
-        // leader gives the previous one enough time anyway.
-        let follower =
-            self.manager().filter(|manager| manager.raft.leading_term().is_none() && self.session.borrow().connected);
-        if let Some(manager) = follower {
+        // leader gives the previous one enough time anyway, but the holders of leases must learn of it while it still votes.
+        let has_leases = |manager: &Manager| manager.client.local().nodes().any(|node| node.status.lease.is_some());
+        let says_goodbye = |manager: &Arc<Manager>| manager.raft.leading_term().is_none() || has_leases(manager);
+        if let Some(manager) = self.manager().filter(|manager| says_goodbye(manager) && self.session.borrow().connected)
+        {
             self.stop_agent().await;
             let (id, mut views) = (self.membership().node_id, manager.views.clone());
-            let is_ready =
-                || manager.client.local().node(&id).is_some_and(|node| node.status.state == NodeState::Ready);
-            let recorded = views.wait_for(|view| view.leader.is_none() || !is_ready());
-            drop(tokio::time::timeout(GOODBYE_TIMEOUT, recorded).await);
+            let is_needed = || {
+                let state = manager.client.local();
+                state.node(&id).is_some_and(|node| node.status.state == NodeState::Ready)
+                    || lease::is_any_at_risk(&state)
+            };
+            let recorded = views.wait_for(|view| view.leader.is_none() || !is_needed());
+            drop(
+                tokio::time::timeout(if has_leases(&manager) { LEASES_TIMEOUT } else { GOODBYE_TIMEOUT }, recorded)
+                    .await,
+            );
         }
         let manager = self.manager();
         self.stop_manager().await;

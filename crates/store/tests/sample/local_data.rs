@@ -37,6 +37,7 @@ fn stack_copy() -> StackCopy {
     let name = |text: &str| text.parse::<VolumeName>().expect("a volume name");
     let volume = |own: &str, data| (name(own), CopiedVolume { from: Some(name("shop_data")), data, is_live: false });
     StackCopy {
+        has_lost_writes: false,
         source: "shop".into(),
         is_drill: true,
         created_at: Timestamp(90),

@@ -29,6 +29,10 @@ pub(crate) fn objects() -> Vec<Object> {
         is_closed: true,
     };
     let with_new_fields = |mut object: Object| {
+        if let Object::Node(node) = &mut object {
+            let lease = Lease { epoch: 96, volumes: [name.clone()].into(), state: LeaseState::Held };
+            Arc::make_mut(node).status.lease = Some(Box::new(lease));
+        }
         if let Object::VolumeOperation(operation) = &mut object {
             let details = &mut Arc::make_mut(operation).details;
             (details.staged_in, details.standby_time) = (standby.names(Side::A), Some(Timestamp(94)));

@@ -187,6 +187,23 @@ impl Lab {
         self.machines[host].power_on(&mut self.sim);
     }
 
+    /// Ends the daemon without a warning. Its containers keep running, and [`Lab::power_on`] starts it again.
+    pub(super) fn kill_daemon(&mut self, host: usize) {
+        let host = &self.machines[host].host;
+        event!(host.name, "loses its daemon");
+        host.forget_daemon();
+        self.sim.crash(host.name.as_str());
+    }
+
+    /// Delays all messages from and to the host, or delivers the delayed ones.
+    pub(super) fn set_paused(&mut self, host: usize, is_paused: bool) {
+        event!(self.machines[host].host.name, "{}", if is_paused { "pauses" } else { "continues" });
+        let ip = |host: usize| self.machines[host].host.ip;
+        for other in self.hosts().filter(|other| *other != host) {
+            if is_paused { self.sim.hold(ip(host), ip(other)) } else { self.sim.release(ip(host), ip(other)) }
+        }
+    }
+
     pub(super) fn cut(&mut self, side: &BTreeSet<usize>) {
         event!("world", "the hosts {side:?} are partitioned from the others");
         self.partition = (side.clone(), None);

@@ -1,5 +1,6 @@
 //! `cargo xtask demo`: starts a five-node swarm with a published web service, then kills the leader and a worker while
-//! an external client keeps sending requests. It ends with a bad release, which is rolled back.
+//! an external client keeps sending requests. A bad release is rolled back, and an application with data survives the death
+//! of its server.
 //!
 //! The demo uses only the `swarmlite` binary and its API, as a user would.
 
@@ -12,7 +13,7 @@ use std::time::Duration;
 use swarmlite_tests::checks::{RunningTasks, wait_running_tasks};
 use swarmlite_tests::external_client::RequestStats;
 use swarmlite_tests::node::binary;
-use swarmlite_tests::{ApiClient, Cluster, ClusterOptions, Outcome, history, image, wait};
+use swarmlite_tests::{ApiClient, Cluster, ClusterOptions, Outcome, history, image, volumes, wait};
 use tokio::time::Instant;
 
 /// Replicas of the web service.
@@ -114,17 +115,91 @@ async fn run_demo(cluster: &mut Cluster) -> Outcome<()> {
     }
     cluster.wait_all_ready().await?;
     swarmlite(cluster, &["node", "ls"])?;
-    ship_bad_release(cluster)
+    ship_bad_release(cluster)?;
+    lose_the_server_with_the_data(cluster).await
+}
+
+/// An application that keeps its orders in a volume.
+const ORDERS: &str = "name: orders
+services:
+  db:
+    image: localhost/swarmlite-app:1
+    ports: [8081:80]
+    volumes: [rows:/data]
+    labels:
+      swarmlite.volume.on-node-loss: failover
+volumes:
+  rows:
+";
+const ORDERS_PORT: u16 = 8081;
+
+async fn lose_the_server_with_the_data(cluster: &mut Cluster) -> Outcome<()> {
+    headline("Deploying an application with data, and one label for a standby");
+    for engine in &cluster.private_engines {
+        image::import_app(&engine.api()).await?;
+    }
+    deploy(cluster, ORDERS)?;
+    let (source, has_containers) = (
+        volumes::current_node(cluster, &cluster.nodes[0].api(), "orders_rows").await?,
+        !cluster.private_engines.is_empty(),
+    );
+    let api = cluster.nodes[(source + 1) % 3].api();
+    let mut loss = wait::until("the standby is ready", START_TIMEOUT, || async {
+        let loss = volumes::node_loss(&api, "orders").await?;
+        if loss["Automatic"] == true { Ok(loss) } else { Err(loss.to_string()) }
+    })
+    .await?;
+    if has_containers {
+        for order in ["order-1", "order-2", "order-3"] {
+            cluster.fetch(cluster.nodes[source].socket_addr(ORDERS_PORT), &format!("/add/{order}")).await?;
+        }
+        println!("\nA client has placed three orders. The standby gets them with its next round.");
+        loss = volumes::next_round(&api, "orders", START_TIMEOUT).await?;
+    }
+    swarmlite(cluster, &["status", "orders"])?;
+
+    headline(&format!("Cutting the power of {}, which has the data", cluster.nodes[source].name()));
+    let standby =
+        cluster.nodes.iter().position(|node| loss["StandbyNode"] == node.name()).ok_or("the standby is on no node")?;
+    let (cut, node) = (Instant::now(), &cluster.nodes[standby]);
+    let (id, name, address) = (node.id.clone(), node.name(), node.socket_addr(ORDERS_PORT));
+    lose_host(cluster, source)?;
+    wait_running_tasks(&api, "orders_db", 1, START_TIMEOUT, |node| node == id).await?;
+    println!("Without a command, the application runs on {name} after {:.1} s.", cut.elapsed().as_secs_f64());
+    if has_containers {
+        let rows = wait::until("the application responds", START_TIMEOUT, || cluster.fetch(address, "/rows")).await?;
+        println!("GET http://{address}/rows  →  {}", Vec::from_iter(rows.split_whitespace()).join(" "));
+        if !rows.contains("order-3") {
+            return Err("the standby lacks an order".into());
+        }
+    }
+    Ok(())
+}
+
+/// Cuts a host's power. With the embedded engine, the simulated containers end with the daemon.
+fn lose_host(cluster: &mut Cluster, node: usize) -> Outcome<()> {
+    if cluster.private_engines.is_empty() {
+        return cluster.nodes[node].kill();
+    }
+    cluster.cut_power(node);
+    Ok(())
+}
+
+/// Shows and deploys a Compose file.
+fn deploy(cluster: &mut Cluster, text: &str) -> Outcome<()> {
+    // All versions of a project must come from one path.
+    let directory = std::env::temp_dir().join(format!("swarmlite-demo-{}", std::process::id()));
+    let file = directory.join("compose.yaml").display().to_string();
+    print!("$ cat compose.yaml\n{text}");
+    let written = std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(&file, text));
+    written.map_err(|error| format!("failed to write {file}: {error}"))?;
+    let deployed = swarmlite(cluster, &["deploy", "-f", &file, "--resolve-image", "never"]);
+    std::fs::remove_dir_all(&directory).map_err(|error| format!("failed to remove {file}: {error}")).and(deployed)
 }
 
 fn ship_bad_release(cluster: &mut Cluster) -> Outcome<()> {
-    let directory = tempfile::tempdir().map_err(|error| format!("failed to create a project: {error}"))?;
-    let file = directory.path().join("compose.yaml").display().to_string();
     let deploy = |cluster: &mut Cluster, service: &str| {
-        let text = format!("name: shop\nservices:\n  app:\n    {service}\n");
-        print!("$ cat compose.yaml\n{text}");
-        std::fs::write(&file, text).map_err(|error| format!("failed to write {file}: {error}"))?;
-        swarmlite(cluster, &["deploy", "-f", &file, "--resolve-image", "never"])
+        deploy(cluster, &format!("name: shop\nservices:\n  app:\n    {service}\n"))
     };
     headline("Deploying a Compose file");
     let good = format!("image: {}", image::WEB_1);
@@ -182,11 +257,7 @@ async fn fail_worker(cluster: &mut Cluster, leader: usize) -> Outcome<()> {
     let client = start_client(cluster, &[WORKER])?;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let cut = Instant::now();
-    if cluster.private_engines.is_empty() {
-        cluster.nodes[WORKER].kill()?;
-    } else {
-        cluster.cut_power(WORKER);
-    }
+    lose_host(cluster, WORKER)?;
     wait_running(&cluster.nodes[(leader + 1) % 3].api(), |node| node != id).await?;
     println!("Its tasks are running on other nodes after {:.2} s.", cut.elapsed().as_secs_f64());
     if let Some(client) = client {

@@ -6,8 +6,8 @@ use control::volume_moves::group::{current_copies, locate, unfinished_tasks};
 use control::volume_moves::require_reachable;
 use features::volume_operations::arriving_tasks;
 use model::{
-    NodeId, OperationKind, OperationPhase, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse,
-    VolumeUsage,
+    NodeId, OperationKind, OperationPhase, Timestamp, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest,
+    VolumeResponse, VolumeUsage,
 };
 
 /// The ways around a target that cannot run a service, apart from correcting the cause.
@@ -18,12 +18,16 @@ const RESTART_INODES: u64 = 100;
 
 impl Attempt<'_> {
     /// Raises the [marks](model::Volume::marks) of the source's copies. Fails if one has gone back in time, because a
-    /// backup or a move would pass its data off as the newest.
-    pub(super) async fn mark_source(&self) -> Outcome {
+    /// backup or a move would pass its data off as the newest. `floor` returns a mark that the volume's record lacks.
+    pub(super) async fn mark_source(
+        &self,
+        floor: impl Fn(&VolumeName) -> Option<Timestamp>,
+        next: Timestamp,
+    ) -> Outcome {
         let source = self.source()?;
         for volume in self.operation.volumes.keys().filter(|name| name.host_path().is_none()).cloned() {
             let expected = self.snapshot.volume(&volume).and_then(|record| record.marks.get(source).copied());
-            let (expected, next) = (expected.unwrap_or_default(), self.operation.meta.created_at);
+            let expected = expected.max(floor(&volume)).unwrap_or_default();
             self.call(source, VolumeRequest::Mark { volume, expected, next }).await?;
         }
         Ok(())

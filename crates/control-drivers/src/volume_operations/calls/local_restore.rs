@@ -1,11 +1,14 @@
-//! Prepares the restores that transfer no data: those from stale copies, and those that start with empty volumes.
+//! The restores that need no repository: those from stale copies, and those that start with empty volumes.
 
-use super::{Attempt, Outcome};
+use super::{Attempt, Outcome, both_ends, unexpected_response};
 use compact::Collect;
 use control::volume_location::node_name;
+use control::volume_moves::group::mount_labels;
 use features::volume_operations::advance::PhaseResult;
 use features::volume_operations::backup_name;
-use model::{VolumeFailure, VolumeName, VolumeUsage};
+use model::{
+    CopyPass, NodeId, RestoreFrom, VolumeCall, VolumeFailure, VolumeName, VolumeRequest, VolumeResponse, VolumeUsage,
+};
 use std::collections::BTreeMap;
 
 impl Attempt<'_> {
@@ -64,6 +67,54 @@ impl Attempt<'_> {
             }
         }
         self.stage(renamed, result).await
+    }
+
+    /// Stages the volumes of a stack copy, with room for the stale copies that they start with.
+    pub(super) async fn prepare_other_volumes(
+        &self,
+        copies: &BTreeMap<VolumeName, (NodeId, VolumeName)>,
+        result: &mut PhaseResult,
+    ) -> Outcome {
+        let mut all = BTreeMap::new();
+        for (name, volume) in &mut result.volumes {
+            let mut usage = VolumeUsage::default();
+            if let Some((node, copy)) = copies.get(name) {
+                let is_gone = || {
+                    VolumeFailure::permanent(format!(
+                        "volume {copy} no longer exists on node {}",
+                        node_name(self.snapshot, node)
+                    ))
+                };
+                usage = self.inspect(node, vec![copy.clone()], false).await?.remove(copy).ok_or_else(is_gone)?;
+            }
+            volume.bytes = Some(usage.bytes);
+            all.insert(
+                name.clone(),
+                VolumeUsage { labels: mount_labels(self.snapshot, self.operation, name), ..usage },
+            );
+        }
+        self.stage(all, result).await
+    }
+
+    /// Transfers the data of [`RestoreFrom::OtherVolumes`]. Any other restore without a repository has its data already.
+    pub(super) async fn copy_other_volumes(&self, result: &mut PhaseResult) -> Outcome {
+        let RestoreFrom::OtherVolumes(copies) = &self.operation.details.restore_from else { return Ok(()) };
+        for (name, volume) in &mut result.volumes {
+            let Some((node, copy)) = copies.get(name) else { continue };
+            let lease = self.executor.open_channel(node, self.target()?);
+            let request =
+                VolumeRequest::Send { volume: copy.clone(), pass: CopyPass::Final, channel: lease.channel.clone() };
+            // Both ends may be on one node, where a second request with the fence would cancel the first.
+            let send = async {
+                let sent = self.executor.call(node, VolumeCall { fence: None, request }).await;
+                sent.map_err(|error| (node_name(self.snapshot, node).to_owned(), error))
+            };
+            let receive = VolumeRequest::Receive { staging: self.staging(name)?, channel: lease.channel.clone() };
+            let response = both_ends(send, self.call_node(self.target()?, receive)).await?;
+            let VolumeResponse::Transferred { bytes } = response else { return Err(unexpected_response()) };
+            volume.transferred_bytes = bytes;
+        }
+        Ok(())
     }
 
     /// Stages an empty volume for each stale copy on the target. A volume with driver options cannot be exchanged. It

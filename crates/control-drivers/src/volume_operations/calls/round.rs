@@ -40,8 +40,7 @@ fn as_move(standby: &Standby, side: Side) -> VolumeOperation {
         id: standby.fence_id(),
         meta: standby.meta.clone(),
         kind: OperationKind::Move,
-        // A user starts the failover, which may therefore return to the node of an adopted original.
-        trigger: OperationTrigger::User,
+        trigger: OperationTrigger::Standby,
         volumes: standby.volumes.iter().map(|name| (name.clone(), Default::default())).collect_map(),
         source: Some(standby.source.clone()),
         target: Some(standby.node.clone()),
@@ -193,11 +192,35 @@ impl<'a> Rounds<'a> {
 impl Attempt<'_> {
     /// Creates a staging volume unless it exists. Fails unless the disk has room for what it lacks of this size.
     async fn stage_volume(&self, volume: &VolumeName, size: &VolumeUsage) -> Outcome<model::StagingVolume> {
+        self.stage_on(self.target()?, volume, size).await
+    }
+
+    /// Gives a new standby the data of a stale copy on its node, and removes that copy. Returns the volume with the data,
+    /// unless the copy was missing.
+    pub(super) async fn recycle(
+        &self,
+        node: &model::NodeId,
+        volume: &VolumeName,
+    ) -> Outcome<Option<model::StagingVolume>> {
+        let Some(usage) = self.inspect(node, vec![volume.clone()], true).await?.remove(volume) else { return Ok(None) };
+        let empty = VolumeUsage { labels: usage.labels, ..VolumeUsage::default() };
+        let staging = self.stage_on(node, volume, &empty).await?;
+        self.call(node, VolumeRequest::Recycle { volume: volume.clone(), staging }).await?;
+        // The exchange has given it another directory.
+        self.stage_on(node, volume, &empty).await.map(Some)
+    }
+
+    async fn stage_on(
+        &self,
+        node: &model::NodeId,
+        volume: &VolumeName,
+        size: &VolumeUsage,
+    ) -> Outcome<model::StagingVolume> {
         let staging = self.operation.details.staged_in.get(volume).cloned().ok_or_else(unexpected_response)?;
         let (volume, labels) = (volume.clone(), size.labels.clone());
         let request =
             VolumeRequest::Stage { volume, staging, labels, required_bytes: size.bytes, required_files: size.files };
-        let VolumeResponse::Staged(staging) = self.call(self.target()?, request).await? else {
+        let VolumeResponse::Staged(staging) = self.call(node, request).await? else {
             return Err(unexpected_response());
         };
         Ok(staging)
@@ -212,14 +235,10 @@ impl Attempt<'_> {
 
     /// Raises the source's marks to at least `next`. Fails if its disk has gone back in time.
     async fn raise_marks(&self, standby: &Standby, next: Timestamp) -> Outcome {
-        for volume in standby.volumes.iter().cloned() {
-            let recorded = self.snapshot.volume(&volume).and_then(|record| record.marks.get(&standby.source).copied());
-            let of_rounds =
-                self.earlier_rounds(standby).filter(|round| round.staged.contains_key(&volume)).map(|round| round.mark);
-            let expected = of_rounds.chain(recorded).max().unwrap_or_default();
-            self.call(&standby.source, VolumeRequest::Mark { volume, expected, next }).await?;
-        }
-        Ok(())
+        let of_rounds = |volume: &VolumeName| {
+            self.earlier_rounds(standby).filter(|round| round.staged.contains_key(volume)).map(|round| round.mark).max()
+        };
+        self.mark_source(of_rounds, next).await
     }
 
     /// Captures the source's data, unless that has vanished. Also returns its age.

@@ -47,7 +47,7 @@ pub(super) async fn write(engine: &DockerEngine, name: &VolumeName, mark: Timest
     let Some(path) = path(engine, name).await? else { return Ok(()) };
     blocking(&VolumeWork::default(), move |_| {
         let (new, text) = (path.with_extension("new"), mark.0.to_string());
-        // A new file would change the directory's time, which tells `companions::mounted` that the data was exchanged. The
+        // The directory's time tells `companions::mounted` when the data was exchanged, so a mark must not change it. The
         // mark is shorter than a sector, so no crash tears it.
         let overwrite = || {
             let file = File::options().write(true).open(&path)?;
@@ -57,12 +57,16 @@ pub(super) async fn write(engine: &DockerEngine, name: &VolumeName, mark: Timest
             return Ok(());
         }
         let directory = File::open(path.with_file_name("")).map_err(failed("open the directory of", &path))?;
+        let exchanged_at = directory.metadata().and_then(|own| own.modified());
         let written =
             File::create(&new).and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
-        let stored = written.and_then(|()| fs::rename(&new, &path)).or_else(|_| {
-            _ = fs::remove_file(&path);
-            directory.set_modified(UNIX_EPOCH + Duration::from_nanos(mark.0))
-        });
+        let stored = written
+            .and_then(|()| fs::rename(&new, &path))
+            .and_then(|()| directory.set_modified(exchanged_at?))
+            .or_else(|_| {
+                _ = fs::remove_file(&path);
+                directory.set_modified(UNIX_EPOCH + Duration::from_nanos(mark.0))
+            });
         stored.and_then(|()| directory.sync_all()).map_err(failed("write", &path))
     })
     .await

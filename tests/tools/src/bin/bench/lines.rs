@@ -56,6 +56,7 @@ const fn rate(row: u8, id: &'static str, description: &'static str, times: f64) 
 
 /// The target for the throughput of a volume move, relative to that of rsync.
 const RSYNC_TARGET: Target = Target::AtLeast(Unit::Times, 0.7);
+const STANDBY_TARGET: Target = Target::AtLeast(Unit::Times, 0.9);
 const ACCESS_TARGET: Target = Target::AtLeast(Unit::Times, 0.9);
 const FORWARD_TARGET: Target = Target::AtLeast(Unit::Times, 0.5);
 const HTTP1_TARGET: Target = Target::AtLeast(Unit::Times, 0.9);
@@ -266,6 +267,26 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     at_most(42, "up-30", "first `up` of 30 services, without one monitor period ÷ Compose", Unit::Times, 1.2),
     at_most(42, "run", "`run --rm web true` ÷ Compose", Unit::Times, 1.2),
     at_most(42, "exec", "`exec -T` with 500 MB of output ÷ Compose", Unit::Times, 1.2),
+    at_most(43, "standby-outage-1", "1 GB: power loss, until the next commit, worst", Unit::Seconds, 30.0),
+    at_most(43, "standby-lost-1", "1 GB: acknowledged commits lost, worst", Unit::Seconds, 20.0),
+    line(43, "standby-throughput-1", "1 GB: commits with a standby ÷ without", Unit::Times, STANDBY_TARGET),
+    line(43, "standby-freeze-1", "1 GB: freeze of a round", Unit::Seconds, Target::None),
+    line(43, "standby-pause-1", "1 GB: longest pause between two commits", Unit::Seconds, Target::None),
+    line(43, "standby-cpu-source-1", "1 GB: the daemon's CPU on the database's node", Unit::Percent, Target::None),
+    line(43, "standby-cpu-node-1", "1 GB: the daemon's CPU on the standby's node", Unit::Percent, Target::None),
+    line(43, "standby-disk-source-1", "1 GB: added disk space on the database's node", Unit::Megabytes, Target::None),
+    line(43, "standby-disk-node-1", "1 GB: added disk space on the standby's node", Unit::Megabytes, Target::None),
+    line(43, "standby-outage-10", "10 GB: power loss, until the next commit", Unit::Seconds, Target::None),
+    line(43, "standby-lost-10", "10 GB: acknowledged commits lost", Unit::Seconds, Target::None),
+    line(43, "standby-throughput-10", "10 GB: commits with a standby ÷ without", Unit::Times, Target::None),
+    line(43, "standby-freeze-10", "10 GB: freeze of a round", Unit::Seconds, Target::None),
+    line(43, "standby-pause-10", "10 GB: longest pause between two commits", Unit::Seconds, Target::None),
+    line(43, "standby-cpu-source-10", "10 GB: the daemon's CPU on the database's node", Unit::Percent, Target::None),
+    line(43, "standby-cpu-node-10", "10 GB: the daemon's CPU on the standby's node", Unit::Percent, Target::None),
+    line(43, "standby-disk-source-10", "10 GB: added disk space on the database's node", Unit::Megabytes, Target::None),
+    line(43, "standby-disk-node-10", "10 GB: added disk space on the standby's node", Unit::Megabytes, Target::None),
+    at_most(44, "reboot-failed", "`node reboot --all` of three managers: failed requests", Unit::Count, 0.0),
+    at_most(44, "reboot-lost", "`node reboot --all` of three managers: lost writes", Unit::Count, 0.0),
 ];
 
 // === impl Unit ===
@@ -363,7 +384,7 @@ mod tests {
         let ids: BTreeSet<&str> = BENCHMARKS.iter().map(|line| line.id).collect();
         assert_eq!(ids.len(), BENCHMARKS.len());
         let rows: BTreeSet<u8> = BENCHMARKS.iter().map(|line| line.row).collect();
-        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=42).collect::<Vec<_>>());
+        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=44).collect::<Vec<_>>());
     }
 
     #[test]

@@ -42,6 +42,7 @@ mod settle;
 mod shop;
 mod ssh;
 mod stack;
+mod standby;
 mod swarm;
 mod table;
 mod usage;
@@ -200,6 +201,12 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
     if plan.lite && plan.rows.contains(&commands::ROW) {
         commands::measure(&plan.lite_rounds(), table).await;
+    }
+    if plan.lite && plan.rows.contains(&standby::ROW) {
+        standby::measure(plan.quick, table).await;
+    }
+    if plan.lite && plan.rows.contains(&standby::REBOOT_ROW) {
+        standby::measure_reboots(table).await;
     }
 }
 

@@ -58,7 +58,7 @@ impl BenchPlan {
     /// Parses `--rows 1,2 --format json --quick --no-swarm --no-lite --no-nomad --passes 3 --report DIR`.
     pub(crate) fn parse(args: &[String]) -> Outcome<Self> {
         let mut plan = Self {
-            rows: (1..=42).collect(),
+            rows: (1..=44).collect(),
             format: Format::Table,
             quick: false,
             swarm: true,
@@ -189,8 +189,8 @@ fn parse_passes(text: &str) -> Outcome<usize> {
 fn parse_rows(list: &str) -> Outcome<BTreeSet<u8>> {
     list.split(',')
         .map(|word| match word.trim().parse() {
-            Ok(row @ 1..=42) => Ok(row),
-            _ => Err(format!("--rows takes comma-separated numbers from 1 to 42, not `{list}`")),
+            Ok(row @ 1..=44) => Ok(row),
+            _ => Err(format!("--rows takes comma-separated numbers from 1 to 44, not `{list}`")),
         })
         .collect()
 }
@@ -208,7 +208,7 @@ mod tests {
         let plan = parse("--rows 6,1 --format=json --quick --no-swarm").expect("valid arguments");
         assert_eq!(plan.selected(&[9, 6, 7, 1]), [6, 1]);
         assert_eq!((plan.format, plan.quick, plan.swarm, plan.lite), (Format::Json, true, false, true));
-        assert_eq!(parse("").expect("an empty command line is valid").rows.len(), 42);
+        assert_eq!(parse("").expect("an empty command line is valid").rows.len(), 44);
     }
 
     #[test]
@@ -222,8 +222,8 @@ mod tests {
     #[test]
     fn rejects_invalid_arguments() {
         for (line, expected) in [
-            ("--rows 0", "--rows takes comma-separated numbers from 1 to 42, not `0`"),
-            ("--rows", "--rows takes comma-separated numbers from 1 to 42, not ``"),
+            ("--rows 0", "--rows takes comma-separated numbers from 1 to 44, not `0`"),
+            ("--rows", "--rows takes comma-separated numbers from 1 to 44, not ``"),
             ("--format xml", "--format takes `table` or `json`, not `xml`"),
             ("--passes 0", "--passes takes a number from 1 to 100, not `0`"),
             ("--report", "--report takes a directory"),

@@ -28,6 +28,9 @@ pub(super) struct CopyArgs {
     /// For a copy, back up the source first, which briefly stops its tasks unless its backup method is live
     #[arg(long)]
     fresh: bool,
+    /// For a copy, start with the data that the source had before a failover, instead of a backup
+    #[arg(long, requires = "data_from", conflicts_with = "fresh")]
+    lost_writes: bool,
     /// Deploy an isolated copy that is removed with its data after this time, such as 12h or 3d
     #[arg(long, value_parser = parse_ttl, value_name = "duration")]
     ttl: Option<GoDuration>,
@@ -97,6 +100,7 @@ impl CopyArgs {
             data_from: self.data_from.clone(),
             ttl: self.ttl,
             fresh: self.fresh,
+            lost_writes: self.lost_writes,
             shared: self.share.clone(),
             cron: self.cron,
             outside: self.allow_outside,
@@ -114,7 +118,7 @@ impl DataWatcher<'_> {
             if volume.state == "failed" {
                 failures += &format!("failed to fill volume {}: {}\n", volume.name, volume.error);
             } else if self.states.insert(volume.name.clone(), volume.state.clone()).as_ref() != Some(&volume.state) {
-                self.report_state(volume, &copy.data_from)?;
+                self.report_state(volume, copy)?;
             }
         }
         if !failures.is_empty() {
@@ -136,9 +140,13 @@ impl DataWatcher<'_> {
         Ok(copy.volumes.iter().all(|volume| volume.state == "ready"))
     }
 
-    fn report_state(&self, volume: &CopiedVolume, source: &str) -> Result<(), CliError> {
-        let (name, from) = (&volume.name, &volume.from);
+    fn report_state(&self, volume: &CopiedVolume, copy: &StackCopy) -> Result<(), CliError> {
+        let (name, from, source) = (&volume.name, &volume.from, &copy.data_from);
         let line = match (volume.state.as_str(), &volume.backup) {
+            ("ready", _) if copy.lost_writes && !from.is_empty() => {
+                format!("Volume {name} started with the stale copy of {from}")
+            }
+            _ if copy.lost_writes && !from.is_empty() => format!("Copying the stale copy of {from} to volume {name}"),
             ("backing-up", _) => format!("Backing up volume {from}"),
             ("restoring", _) if !from.is_empty() => format!("Restoring volume {name} from a backup of {from}"),
             ("ready", Some(backup)) => {
