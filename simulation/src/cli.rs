@@ -205,7 +205,7 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
             ),
             false if args.runs_standby() => (
                 layer3::run_standby_scenario(seed, args.trace, args.inject_bug),
-                "the standby always had a complete round",
+                "one instance wrote, and the standby always had a complete round",
             ),
             false if args.runs_data() => {
                 (layer3::run_data_scenario(seed, args.trace, args.inject_bug), "every task had its acknowledged rows")

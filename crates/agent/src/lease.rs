@@ -108,7 +108,8 @@ pub(crate) async fn maintain(context: &AgentContext, worker: &WorkerHandle) {
                 if let Some(error) = failures.failed(error) {
                     let seconds = Lease::DURATION.as_secs();
                     tracing::info!(
-                        "failed to renew the lease, without which stacks with a standby are suspended after {seconds} s: {error}"
+                        "failed to renew the lease, without which stacks with a standby are suspended after \
+                         {seconds} s: {error}"
                     );
                 }
                 RETRY_DELAY
@@ -203,7 +204,7 @@ async fn kill_users(context: &AgentContext, volumes: &BTreeSet<VolumeName>) -> R
         for user in context.engine.volume_users(volume).await?.into_iter().filter(engine::VolumeUser::is_running) {
             let container = user.container;
             if names::task_of(&container.name, &container.labels, &context.config.node_id).is_some() {
-                tracing::warn!(container = container.name, %volume, "killing a container, because another node has taken its volume over");
+                tracing::warn!(container = container.name, %volume, "killing a container whose volume has failed over");
                 context.engine.stop(&container.id, Duration::ZERO).await?;
             }
         }
@@ -233,7 +234,6 @@ impl Held {
         deadline: Duration,
     ) {
         let volumes = lease.map(|lease| lease.volumes.clone()).unwrap_or_default();
-
         self.is_saved &= volumes == self.volumes;
         (self.volumes, self.deadline, self.enforced) = (volumes, deadline, None);
         let mut result = Ok(());
@@ -262,16 +262,10 @@ impl Held {
 
     async fn save(&mut self, context: &AgentContext) -> Result<(), String> {
         if !self.is_saved {
-            let (file, bytes) = (
-                file_path(&context.config.state_file),
-                persisted::encode(&self.volumes).map_err(|error| error.to_string())?,
-            );
-            context
-                .env
-                .disk
-                .write_atomic(&file, bytes.into(), 0o600)
-                .await
-                .map_err(|error| format!("failed to write {}: {error}", file.display()))?;
+            let file = file_path(&context.config.state_file);
+            let bytes = persisted::encode(&self.volumes).map_err(|error| error.to_string())?;
+            let written = context.env.disk.write_atomic(&file, bytes.into(), 0o600).await;
+            written.map_err(|error| format!("failed to write {}: {error}", file.display()))?;
             self.is_saved = true;
         }
         Ok(())

@@ -9,10 +9,10 @@
 //! restarts. It holds secrets and configs only in process memory and on a tmpfs (`runner::files`), for as long as a
 //! task needs them.
 //!
-//! Only a stack with a standby needs the managers' permission to keep running (`lease`). Assignments are on disk, so the agent continues
-//! without managers, and after a restart it adopts its containers instead of restarting them. It never touches a
-//! container that lacks its node's label ([`NODE_LABEL`]), except that `takeover` changes a restart policy, and a backup
-//! briefly pauses every container that can write to its volumes.
+//! Only a stack with a standby needs the managers' permission to keep running (`lease`). Assignments are on disk, so
+//! the agent continues without managers, and after a restart it adopts its containers instead of restarting them. It
+//! never touches a container that lacks its node's label ([`NODE_LABEL`]), except that `takeover` changes a restart
+//! policy, and a backup briefly pauses every container that can write to its volumes.
 //!
 //! # Components
 //! - `worker` holds the assignment set and every task's status, and writes them to disk before acting on them.

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 /// The shortest time from the start of one round to that of the next. The source's node adds what its freezes require.
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause after a failure that is likely to occur again.
+/// The pause after a repeated failure that is likely to occur again.
 const FAILURE_PAUSE: Duration = Duration::from_secs(60);
 /// The shortest and the longest pause between two decisions.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
@@ -171,7 +171,10 @@ impl Driver {
                     Ok(round) => round.map(|round| record_round(standby, round, self.now())),
                     Err((failure, cause)) => {
                         tracing::warn!(stack = standby.stack, "a round of the standby has failed: {failure}");
-                        next_at = if failure.retryable { next_at } else { Instant::now() + FAILURE_PAUSE };
+                        // A first attempt can come before the task has created its volume.
+                        if !failure.retryable && standby.failure.is_some() {
+                            next_at = Instant::now() + FAILURE_PAUSE;
+                        }
                         let cause = if failure.retryable { RoundFault::Other } else { cause };
                         Some(record_failure(standby, &failure.message, cause, self.now()))
                     }

@@ -244,3 +244,18 @@ async fn only_a_recent_standby_starts_by_itself() {
     complete_round(&swarm, &standby).await;
     assert!(fails_over(&swarm).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn drain_uses_only_the_target_that_it_names() {
+    let swarm = shop("wait").await;
+    for (target, expected) in [(node("b"), Some(node("b"))), (node("c"), Some(node("c"))), (testing::id(99), None)] {
+        let (draft, mut drained) =
+            (&mut store::Draft::new(swarm.snapshot()), model::Node::clone(swarm.snapshot().node(&node("a")).unwrap()));
+        drained.spec.availability = model::Availability::Drain;
+        drained.spec.labels.insert("swarmlite.drain-to".into(), target.to_string());
+        draft.apply(Transaction::new(swarm.now()).update(drained).clone()).unwrap();
+        let plan =
+            swarmlite_control::volume_moves::drain_plan(&draft.snapshot(), &node("a"), &name("rows"), swarm.now());
+        assert_eq!(plan.ok().map(|plan| plan.target), expected);
+    }
+}

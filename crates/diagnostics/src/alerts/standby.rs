@@ -35,7 +35,8 @@ pub(super) fn advice<'a>(snapshot: &'a Snapshot, node: &Node, now: Timestamp) ->
         let (stack, host, old) = (need.stack, node_name(snapshot, &standby.node), age(now.since(round.time)));
         let text = match need.needs_command(now) {
             Some(reason) => format!(
-                "; it does not fail over by itself, because {reason}; `swarmlite stack failover {stack}` continues on node {host} with data that is {old} old"
+                "; it does not fail over by itself, because {reason}; `swarmlite stack failover {stack}` continues on \
+                 node {host} with data that is {old} old"
             ),
             None => format!("; stack {stack} is about to continue on node {host}"),
         };

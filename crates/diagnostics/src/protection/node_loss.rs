@@ -48,7 +48,8 @@ pub fn of_stack(snapshot: &Snapshot, stack: &str, now: Timestamp) -> Vec<NodeLos
         let cost = match (standby.as_ref().map(|(node, round)| (node, age(now.since(round.time)))), needs_command) {
             (Some((node, age)), None) => format!("continues on node {node} by itself; the standby there is {age} old"),
             (Some((node, age)), Some(reason)) => format!(
-                "down until you run `swarmlite stack failover {stack}`, because {reason}; the standby on node {node} is {age} old"
+                "down until you run `swarmlite stack failover {stack}`, because {reason}; the standby on node \
+                 {node} is {age} old"
             ),
             (None, _) => without_standby(snapshot, &need, now),
         };
@@ -72,12 +73,22 @@ pub fn of_stack(snapshot: &Snapshot, stack: &str, now: Timestamp) -> Vec<NodeLos
 fn without_standby(snapshot: &Snapshot, need: &Need<'_>, now: Timestamp) -> String {
     let all_have = |policy| need.group.services.iter().all(|service| on_node_loss(snapshot, service) == policy);
     let backups = need.group.volumes.iter().map(|name| Some(status_of(snapshot, name)?.last_success.as_ref()?.time));
-    match backups.min().flatten() {
+    // A move leaves such a copy, from which a user can continue.
+    let stale = need.group.volumes.iter().map(|name| {
+        let others =
+            snapshot.volume(name)?.unused_copies().filter(|copy| *copy.node != need.source && copy.is_redundant());
+        others
+            .filter(|copy| snapshot.node(copy.node).is_some())
+            .filter_map(|copy| Some(copy.staleness?.used_until))
+            .max()
+    });
+    let backup = backups.min().flatten();
+    match (backup, backup.max(stale.min().flatten())) {
         _ if all_have(OnNodeLoss::StartEmpty) => "starts elsewhere without its data".to_owned(),
-        Some(time) if all_have(OnNodeLoss::Restore) => {
+        (Some(time), _) if all_have(OnNodeLoss::Restore) => {
             format!("down until the automatic restore; {} of writes lost", age(now.since(time)))
         }
-        Some(time) => format!("down until you act; {} of writes lost", age(now.since(time))),
-        None => "down until you act; its data lost, because it has no backup".to_owned(),
+        (_, Some(time)) => format!("down until you act; {} of writes lost", age(now.since(time))),
+        (_, None) => "down until you act; its data lost, because it has no backup".to_owned(),
     }
 }

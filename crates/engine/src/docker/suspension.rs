@@ -87,6 +87,8 @@ pub fn run_watchdog(file: &Path) -> io::Result<()> {
     for root in ROOT_CGROUPS {
         let _is_other_version = File::options().write(true).open(root).and_then(|mut own| own.write_all(b"0"));
     }
+    // When a paused host resumes, the watchdog races the containers.
+    let _needs_privileges = rustix::process::setpriority_process(None, -20);
     let lock = File::from(std::os::fd::AsFd::as_fd(&io::stdin()).try_clone_to_owned()?);
     io::stdout().write_all(b"\n")?;
     let (mut order, mut suspended) = (None, BTreeSet::new());

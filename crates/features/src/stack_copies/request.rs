@@ -110,7 +110,7 @@ pub fn prepare(
     }
     .map_err(conflict)?;
     if request.has_lost_writes {
-        check_lost_writes(state, stack, &copy).map_err(conflict)?;
+        check_lost_writes(state, stack, &copy, old.is_some()).map_err(conflict)?;
     }
     check_images(state, stack, request).map_err(conflict)?;
     // The removal of the copy deletes the listed images, so it lists only those that it creates.
@@ -328,19 +328,20 @@ fn check_redeployment(stack: &str, old: &StackCopy, source: &str) -> Result<(), 
 }
 
 /// Fails unless a node that is up has writes that the copy's source has lost.
-fn check_lost_writes(state: &Snapshot, stack: &str, copy: &StackCopy) -> Result<(), String> {
+fn check_lost_writes(state: &Snapshot, stack: &str, copy: &StackCopy, is_redeployed: bool) -> Result<(), String> {
     let source = &copy.source;
-    if !copy.has_lost_writes {
+    let mounts = services_of(state, source).flat_map(|service| service.local_mounts(1));
+    let stale = Vec::from_iter(mounts.filter_map(|mount| state.volume(&mount.name)?.lost_writes()));
+    // A copy keeps the data of its first deployment.
+    if !copy.has_lost_writes || stale.iter().any(|(_, until, _)| is_redeployed && *until > copy.created_at) {
         return Err(format!(
-            "it was created with other data; use another name, or first run `swarmlite stack rm {stack}`"
+            "it was created with other data; use another name, or first run `swarmlite stack rm --volumes {stack}`"
         ));
     }
-    let mounts = services_of(state, source).flat_map(|service| service.local_mounts(1));
-    let stale = Vec::from_iter(mounts.filter_map(|mount| Some(state.volume(&mount.name)?.lost_writes()?.0)));
     if stale.is_empty() {
         return Err(format!("stack {source} has no lost writes; omit --lost-writes to start with its backups"));
     }
-    stale.iter().try_for_each(|own| require_reachable(state, own.node, own.host))
+    stale.iter().try_for_each(|(own, ..)| require_reachable(state, own.node, own.host))
 }
 
 /// Fails if the copy would replace another stack's image: service `web` of the copy `shop-admin` has the same image

@@ -4,9 +4,7 @@ use super::needs::{Need, has_current_data, needs};
 use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_moves::Targets;
-use model::{
-    Meta, NodeId, NodeState, OperationPhase, Round, RoundFault, Standby, StandbyId, Timestamp, VolumeName,
-};
+use model::{Meta, NodeId, NodeState, OperationPhase, Round, RoundFault, Standby, StandbyId, Timestamp, VolumeName};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use store::Snapshot;
@@ -158,7 +156,8 @@ impl<'a> Need<'a> {
         // The source of the last move has most of the data.
         let copies =
             self.group.volumes.first().and_then(|name| snapshot.volume(name)).into_iter().flat_map(|own| &own.copies);
-        let left = copies.map(|copy| &copy.node).find(|node| is_recyclable(snapshot, &self.group.volumes, node, now));
+        let left = copies.map(|copy| &copy.node).filter(|node| is_recyclable(snapshot, &self.group.volumes, node, now));
+        let left = left.max_by_key(|node| left_at(snapshot, &self.group.volumes, node));
         let node = targets().choose_preferring(left, &taken).map_err(|error| Some(error.to_string()))?;
         if taken.contains(&node) { Err(None) } else { Ok(Choice::New(node)) }
     }

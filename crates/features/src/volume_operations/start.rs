@@ -447,9 +447,15 @@ pub(super) fn only_copy<'v>(
     }
 }
 
-/// Returns the nodes on which a move or a restore of the volume has failed.
+/// Returns the nodes on which a move or a restore of the volume has failed since the last one that succeeded.
 fn failed_targets(snapshot: &Snapshot, name: &VolumeName) -> BTreeSet<NodeId> {
-    snapshot.operations_of(name).filter(|o| o.error().is_some()).filter_map(|o| o.target.clone()).collect_set()
+    let ended = || snapshot.operations_of(name).filter(|o| o.target.is_some() && o.has_result());
+    let succeeded = ended().filter(|o| o.outcome == Some(OperationOutcome::Succeeded) && o.error().is_none());
+    let since = succeeded.map(|o| o.meta.created_at).max();
+    ended()
+        .filter(|o| o.error().is_some() && Some(o.meta.created_at) >= since)
+        .filter_map(|o| o.target.clone())
+        .collect_set()
 }
 
 /// Returns the node of a linked volume: another volume mounted by one of this volume's services.

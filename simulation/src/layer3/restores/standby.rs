@@ -82,7 +82,8 @@ struct StandbyRun {
 /// Runs the scenario. Like every run of layer 3, it needs its own process.
 ///
 /// # Errors
-/// Fails if two instances write, if a round is incomplete, if rows are lost without a report, or if the standby does not follow.
+/// Fails if two instances write, if a round is incomplete, if rows are lost without a report, or if the
+/// standby does not follow.
 pub fn run_standby_scenario(seed: u64, print: bool, bug: Option<Bug>) -> Result<Fingerprint, Failure> {
     seams::run_blocking_work_inline();
     interpose::arm(seed);
@@ -316,7 +317,10 @@ impl StandbyRun {
         let (first, last, state) =
             (self.written_at[first], self.written_at[last], self.state().ok_or("no manager runs")?);
         event!("world", "the writes of {:?} are lost", last.since(first));
-        let is_reported = |volume: &std::sync::Arc<model::Volume>| matches!(volume.lost_writes(), Some((_, until, WriteLoss::Standby(from))) if from <= first.plus(REPORT_TOLERANCE) && last <= until);
+        let is_reported = |volume: &std::sync::Arc<model::Volume>| match volume.lost_writes() {
+            Some((_, until, WriteLoss::Standby(from))) => from <= first.plus(REPORT_TOLERANCE) && last <= until,
+            _ => false,
+        };
         match self.allowed {
             Harm::ReportedLoss if state.volumes().all(is_reported) => Ok(()),
             Harm::ReportedLoss => Err(format!("standby-reported-loss: {} lost rows are not reported", lost.len())),

@@ -21,7 +21,7 @@ const ROWS_PER_GB: u64 = 855_000;
 const ROUND_TIMEOUT: Duration = Duration::from_mins(15);
 /// The shortest time over which the throughput is measured.
 const PERIOD: Duration = Duration::from_secs(60);
-/// The power cuts of the small database. They are spread over the time between two rounds.
+/// The power cuts of the small database. They are spread over the time between two rounds, up to its end.
 const CUTS: u32 = 3;
 
 /// Measures row 43. A quick run omits the database of 10 GB, which needs 45 GB of disk space.
@@ -88,10 +88,11 @@ async fn measure_size(cluster: &mut Cluster, gigabytes: u64, table: &mut ResultT
         put(&format!("disk-{side}"), Measurement::new((after[node] - before[node]) / 1e6));
     }
 
+    volumes::next_round(&api, STACK, ROUND_TIMEOUT).await?;
     let (mut outages, mut losses) = (Vec::new(), Vec::new());
     let cuts = if gigabytes == 1 { CUTS } else { 1 };
     for cut in 1..=cuts {
-        tokio::time::sleep(interval * cut / (cuts + 1)).await;
+        tokio::time::sleep(interval * 9 / 10 * cut / cuts).await;
         let source = volumes::current_node(cluster, &api, postgres::VOLUME).await?;
         let (outage, loss) = cut_power(cluster, source, &database, &writer).await?;
         outages.push(outage);

@@ -25,7 +25,7 @@ pub(super) struct CopyArgs {
     /// Deploy an isolated copy whose volumes start with the newest backups of this stack
     #[arg(long, value_parser = stack_name, value_name = "stack")]
     data_from: Option<String>,
-    /// For a copy, back up the source first, which briefly stops its tasks unless its backup method is live
+    /// For a copy, back up the source first, which briefly stops its tasks if its backup method is stop or command
     #[arg(long)]
     fresh: bool,
     /// For a copy, start with the data that the source had before a failover, instead of a backup

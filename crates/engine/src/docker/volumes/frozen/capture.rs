@@ -54,16 +54,12 @@ struct Source {
     has_single_file: bool,
 }
 
-fn too_slow() -> VolumeFailure {
-    VolumeFailure::permanent(format!(
-        "the data changes so much that a round would freeze its writers for over {} s; replicate the database itself",
-        plan::SHORT_FREEZE.as_secs()
-    ))
-}
-
 fn failure_of(breach: Breach) -> VolumeFailure {
     match breach {
-        Breach::TimedOut => too_slow(),
+        Breach::TimedOut => VolumeFailure::permanent(format!(
+            "the data changes so much that a round would freeze its writers for over {} s; replicate the database itself",
+            plan::SHORT_FREEZE.as_secs()
+        )),
         Breach::Container(writer) => {
             VolumeFailure::transient(format!("container {} started or stopped during the round", writer.name))
         }
@@ -159,10 +155,11 @@ impl Captures {
         for name in volumes {
             sources.push(open(engine, name, &mounts).await?);
         }
-        let (capture, moment) = local.update(engine, &sources).await.inspect_err(|error| {
+        let updated = local.update(engine, &sources).await.inspect_err(|error| {
             // The copy may have become too large for its disk. The periodic cleanup deletes it.
-            local.copies.take_if(|_| !error.retryable && *error != too_slow());
+            local.copies.take_if(|_| !error.retryable);
         })?;
+        let (capture, moment) = updated.map_err(failure_of)?;
         local.held = Some((token.to_owned(), capture.clone()));
         Ok((capture, moment.elapsed()))
     }
@@ -203,8 +200,12 @@ impl Captures {
 // === impl LocalCopy ===
 
 impl LocalCopy {
-    /// Brings the copies up to date, and returns the moment whose data they have.
-    async fn update(&mut self, engine: &DockerEngine, sources: &[Source]) -> Result<(Capture, Instant), VolumeFailure> {
+    /// Brings the copies up to date, and returns the moment whose data they have. A breach leaves the copies usable.
+    async fn update(
+        &mut self,
+        engine: &DockerEngine,
+        sources: &[Source],
+    ) -> Result<Result<(Capture, Instant), Breach>, VolumeFailure> {
         let (area, earlier) = (engine.volumes_dir().await?.with_file_name(claim::AREA), self.held.take());
         let copies = match &mut self.copies {
             Some(copies) => copies,
@@ -222,11 +223,11 @@ impl LocalCopy {
         let unfrozen = describe(sources, &digests, Duration::ZERO).await?;
         if earlier.is_some_and(|(_, earlier)| earlier.has_same_data(&unfrozen)) {
             self.next_at = Some(Instant::now() + began.elapsed() * IDLE_FACTOR);
-            return Ok((unfrozen, began));
+            return Ok(Ok((unfrozen, began)));
         }
         if expected > plan::SHORT_FREEZE * 3 / 2 {
             self.next_at = Some(Instant::now() + expected * IDLE_FACTOR);
-            return Err(too_slow());
+            return Ok(Err(Breach::TimedOut));
         }
 
         let targets = Vec::from_iter(sources.iter().map(|source| source.target.clone()));
@@ -254,11 +255,14 @@ impl LocalCopy {
         let thawed = freeze.thaw().await;
         let frozen = moment.elapsed();
         self.next_at = Some(Instant::now() + frozen * THAW_FACTOR);
-        thawed.and(captured.map_err(failure_of)?)?;
+        match captured {
+            Ok(copied) => thawed.and(copied)?,
+            Err(breach) => return Ok(Err(breach)),
+        }
         tracing::debug!("froze the writers of a standby's round for {:.3} s", frozen.as_secs_f32());
         for (position, has_archive) in archives {
             copies.install_companions(position, has_archive).await?;
         }
-        Ok((describe(sources, &digests, frozen).await?, moment))
+        Ok(Ok((describe(sources, &digests, frozen).await?, moment)))
     }
 }
