@@ -131,7 +131,8 @@ impl SimDisk {
 
     /// Opens a log, creating it if necessary. Its syncs run on `tasks`.
     pub fn open_log(&self, dir: &Path, tasks: &Tasks) -> Arc<SimLog> {
-        self.shared.state.lock().logs.entry(dir.to_owned()).or_default();
+        // The sync of a daemon that has stopped cleanly ends with its tasks. The next write syncs what it has left.
+        self.shared.state.lock().logs.entry(dir.to_owned()).or_default().syncing = false;
         Arc::new(SimLog {
             dir: dir.to_owned(),
             disk: self.clone(),
