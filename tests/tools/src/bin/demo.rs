@@ -150,11 +150,19 @@ async fn lose_the_server_with_the_data(cluster: &mut Cluster) -> Outcome<()> {
     })
     .await?;
     if has_containers {
-        for order in ["order-1", "order-2", "order-3"] {
-            cluster.fetch(cluster.nodes[source].socket_addr(ORDERS_PORT), &format!("/add/{order}")).await?;
-        }
-        println!("\nA client has placed three orders. The standby gets them with its next round.");
-        loss = volumes::next_round(&api, "orders", START_TIMEOUT).await?;
+        println!("\nA client places an order every two seconds, and the standby follows.");
+        let order = async {
+            for number in 1.. {
+                cluster.fetch(cluster.nodes[source].socket_addr(ORDERS_PORT), &format!("/add/order-{number}")).await?;
+                tokio::time::sleep(Duration::from_secs(2)).await;
+            }
+            Err("the client has stopped".to_owned())
+        };
+        loss = tokio::select! {
+            biased;
+            ended = order => ended,
+            round = volumes::next_round(&api, "orders", START_TIMEOUT) => round,
+        }?;
     }
     swarmlite(cluster, &["status", "orders"])?;
 
