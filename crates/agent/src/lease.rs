@@ -150,8 +150,11 @@ pub(crate) async fn admit(context: &AgentContext, worker: &WorkerHandle, task: &
         worker.flush().await;
     }
     let held = context.lease.held.lock().await;
-    if held.barred.contains(&task.id) || !mounts_any(task, &held.volumes) {
-        return !held.barred.contains(&task.id);
+    if held.barred.contains(&task.id) {
+        return false;
+    }
+    if !mounts_any(task, &held.volumes) {
+        return true;
     }
     // A lease that the engine cannot enforce allows no failover.
     held.is_valid(context) && (held.enforce(context, worker).await.is_ok() || held.enforced.is_none())

@@ -4,11 +4,13 @@ use crate::volume_operations::MINUTE;
 use crate::volume_operations_swarm::{Swarm, name, node};
 use diagnostics::protection::node_loss;
 use features::standby::{Work, lease, plan, record_failure, record_round};
+use features::volume_operations::advance::{Step, next_step};
 use features::volume_operations::{automatic_failover, start_failover};
 use model::{
     Capture, CapturedVolume, NodeState, OnNodeLoss, Round, RoundFault, STACK_LABEL, StagingVolume, Standby, testing,
 };
 use model::{Lease, LeaseIntent, LeaseRequest, LeaseResponse, LeaseState, ManagerStatus};
+use std::time::Duration;
 use store::Transaction;
 use tokio::time::sleep;
 
@@ -153,7 +155,7 @@ fn only_an_empty_new_directory_counts_as_vanished_data() {
 
 async fn ask(swarm: &Swarm, intent: LeaseIntent, enforced: Option<u64>) -> LeaseResponse {
     let request = LeaseRequest { intent, enforced, volumes: [name("rows")].into() };
-    let (response, transaction) = lease::answer(&swarm.snapshot(), &node("a"), &request, &|_| false, swarm.now());
+    let (response, transaction) = lease::answer(&swarm.snapshot(), &node("a"), &request, &|_| None, swarm.now());
     if let Some(transaction) = transaction {
         swarm.commit(transaction).await;
     }
@@ -207,13 +209,31 @@ async fn delayed_request_cannot_revive_a_released_lease() {
 async fn lease_ends_with_the_last_spare_manager() {
     let (swarm, standby, epoch) = leased_shop().await;
     let request = LeaseRequest { intent: LeaseIntent::Renew, enforced: Some(epoch), volumes: [].into() };
-    assert_eq!(
-        lease::answer(&swarm.snapshot(), &node("a"), &request, &|raft_id| raft_id == 2, swarm.now()).0.lease,
-        None
-    );
+    for (lagging, seconds, keeps_lease) in [(1, 0, true), (1, 9, true), (2, 9, true), (1, 10, false), (2, 10, false)] {
+        let lag = |raft_id| (raft_id == lagging).then_some(Duration::from_secs(seconds));
+        let (response, _) = lease::answer(&swarm.snapshot(), &node("a"), &request, &lag, swarm.now());
+        assert_eq!(response.lease.is_some(), keeps_lease, "manager {lagging} lags for {seconds} s");
+    }
     swarm.set_state(if standby.node == node("b") { "c" } else { "b" }, NodeState::Disconnected).await;
     assert!(lease::is_any_at_risk(&swarm.snapshot()));
     assert!(renew(&swarm, Some(epoch)).await.is_none() && report(&swarm).contains("no manager to spare"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_waits_for_a_lease_on_any_of_its_volumes() {
+    let (swarm, ..) = leased_shop().await;
+    swarm.set_state("a", NodeState::Down).await;
+    let mut restore = start_failover(&swarm.snapshot(), "shop", testing::id(7), swarm.now()).unwrap().operation;
+    restore.phase = model::OperationPhase::Stopping;
+    restore.volumes.insert(name("uploads"), Default::default());
+    let mut draft = store::Draft::new(swarm.snapshot());
+    for task in swarm.snapshot().tasks_of_service(&swarm.service("shop_db").id) {
+        let task = model::Task { desired: model::TaskState::Shutdown, ..model::Task::clone(task) };
+        draft.apply(Transaction::new(swarm.now()).update(task).clone()).unwrap();
+    }
+    assert!(matches!(next_step(&draft.snapshot(), &restore, swarm.now()), Step::Wait(_)));
+    draft.apply(lease::expire(draft.snapshot().node(&node("a")).unwrap(), swarm.now())).unwrap();
+    assert!(matches!(next_step(&draft.snapshot(), &restore, swarm.now()), Step::Commit(_)));
 }
 
 // Promise: standby-waits

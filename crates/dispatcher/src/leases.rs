@@ -24,9 +24,8 @@ impl LeaseHandler {
         let request: LeaseRequest = persisted::decode(&sent.request)
             .map_err(|_| Status::invalid_argument("protocol error: the node sent a malformed request for a lease"))?;
         let snapshot = self.store.current().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let (now, is_lagging) =
-            (Timestamp::from_unix(self.clock.unix_now()), |raft_id| self.leader.is_lagging(raft_id));
-        let (mut response, transaction) = lease::answer(&snapshot, node, &request, &is_lagging, now);
+        let (now, lag) = (Timestamp::from_unix(self.clock.unix_now()), |raft_id| self.leader.lag(raft_id));
+        let (mut response, transaction) = lease::answer(&snapshot, node, &request, &lag, now);
         let mut transactions = Vec::from_iter(transaction);
         if request.intent == LeaseIntent::HandOver && response.is_granted {
             let step = hand_over(&snapshot, node, self.rand.id25().parse().expect("id25 returns a valid ID"), now);

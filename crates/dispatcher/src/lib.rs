@@ -62,8 +62,8 @@ pub trait LeaderClient: Send + Sync + 'static {
     /// to retry.
     async fn report(&self, request: ReportRequest) -> Result<Accepted, ReportError>;
 
-    /// Returns true if the leader has found a Raft member unresponsive or stalled, as of the last linearizable read.
-    fn is_lagging(&self, raft_id: u64) -> bool;
+    /// Returns for how long the leader has found a Raft member unresponsive or stalled, as of the last linearizable read.
+    fn lag(&self, raft_id: u64) -> Option<std::time::Duration>;
 }
 
 /// The error for a report that the leader did not confirm. It is always safe to resend the report.

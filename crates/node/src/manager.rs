@@ -434,8 +434,8 @@ struct ManagerClient {
 
 #[async_trait]
 impl LeaderClient for ManagerClient {
-    fn is_lagging(&self, raft_id: u64) -> bool {
-        self.store.is_lagging(raft_id)
+    fn lag(&self, raft_id: u64) -> Option<Duration> {
+        self.store.lag(raft_id)
     }
 
     async fn report(&self, request: ReportRequest) -> Result<Accepted, ReportError> {

@@ -62,8 +62,8 @@ pub struct TestLeaderClient {
 
 #[async_trait]
 impl LeaderClient for TestLeaderClient {
-    fn is_lagging(&self, _: u64) -> bool {
-        false
+    fn lag(&self, _: u64) -> Option<Duration> {
+        None
     }
 
     async fn report(&self, request: ReportRequest) -> Result<Accepted, ReportError> {

@@ -10,7 +10,15 @@ use model::{
     Timestamp, VolumeName, limits,
 };
 use std::collections::BTreeSet;
+use std::time::Duration;
 use store::{Snapshot, Transaction};
+
+/// A manager that lags this long no longer counts toward a renewal. Shorter lags follow elections and precede the death of
+/// a server, which must not find the lease ended.
+const LAG_MAX: Duration = Duration::from_secs(10);
+
+/// Tells for how long a Raft member has not been voting, which the state of its node does not show.
+type Lag<'a> = &'a dyn Fn(u64) -> Option<Duration>;
 
 /// Returns the state of the node's lease, if that has all of the volumes.
 pub(crate) fn state_for<'v>(
@@ -27,11 +35,19 @@ pub(crate) fn state_for<'v>(
         .map(|lease| lease.state)
 }
 
-/// Returns true if a majority could renew the holder's lease after the loss of any other node. `is_lagging` tells whether
-/// a Raft member has stopped voting, which the state of its node does not show.
-pub(super) fn can_lose_a_manager(snapshot: &Snapshot, holder: &NodeId, is_lagging: &dyn Fn(u64) -> bool) -> bool {
+/// Returns true if the node may still run a container with one of the volumes, although it is down.
+pub(crate) fn is_held_on_any<'v>(
+    snapshot: &Snapshot,
+    node: &NodeId,
+    mut volumes: impl Iterator<Item = &'v VolumeName>,
+) -> bool {
+    volumes.any(|name| state_for(snapshot, node, std::iter::once(name)) == Some(LeaseState::Held))
+}
+
+/// Returns true if a majority could renew the holder's lease after the loss of any other node.
+pub(super) fn can_lose_a_manager(snapshot: &Snapshot, holder: &NodeId, lag: Lag<'_>) -> bool {
     let is_up = |node: &Node| node.status.state == NodeState::Ready || node.id == *holder;
-    let up = snapshot.managers().filter(|(node, manager)| is_up(node) && !is_lagging(manager.raft_id)).count();
+    let up = snapshot.managers().filter(|(node, manager)| is_up(node) && lag(manager.raft_id) < Some(LAG_MAX)).count();
     up > snapshot.managers().count() / 2 + 1
 }
 
@@ -40,7 +56,7 @@ pub(super) fn can_lose_a_manager(snapshot: &Snapshot, holder: &NodeId, is_laggin
 pub fn is_any_at_risk(snapshot: &Snapshot) -> bool {
     let mut holders =
         snapshot.nodes().filter(|node| node.status.lease.is_some() && node.status.state == NodeState::Ready);
-    holders.any(|node| !can_lose_a_manager(snapshot, &node.id, &|_| false))
+    holders.any(|node| !can_lose_a_manager(snapshot, &node.id, &|_| None))
 }
 
 /// Answers a node's request from a linearizable `snapshot`. The response is valid once the transaction is committed.
@@ -48,7 +64,7 @@ pub fn answer(
     snapshot: &Snapshot,
     id: &NodeId,
     request: &LeaseRequest,
-    is_lagging: &dyn Fn(u64) -> bool,
+    lag: Lag<'_>,
     now: Timestamp,
 ) -> (LeaseResponse, Option<Transaction>) {
     let asked = request.volumes.iter().take(limits::PROTECTED_VOLUMES_MAX);
@@ -56,7 +72,7 @@ pub fn answer(
     let Some(node) = snapshot.node(id).filter(|node| !is_down(Some(node))) else {
         return (LeaseResponse { lost, ..LeaseResponse::default() }, None);
     };
-    let is_possible = request.intent != LeaseIntent::Release && can_lose_a_manager(snapshot, id, is_lagging);
+    let is_possible = request.intent != LeaseIntent::Release && can_lose_a_manager(snapshot, id, lag);
     let (stored, volumes) =
         (node.status.lease.as_deref(), if is_possible { wanted(snapshot, id) } else { BTreeSet::new() });
     let lease = match stored.filter(|lease| lease.volumes == volumes) {

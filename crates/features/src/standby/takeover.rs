@@ -53,7 +53,7 @@ fn has_few_managers(case: &Case<'_>) -> bool {
 }
 
 fn lacks_spare_manager(case: &Case<'_>) -> bool {
-    !has_lease(case) && !lease::can_lose_a_manager(case.need.snapshot, &case.need.source, &|_| false)
+    !has_lease(case) && !lease::can_lose_a_manager(case.need.snapshot, &case.need.source, &|_| None)
 }
 
 /// A lost node has stopped writing, so the time since its loss does not count.

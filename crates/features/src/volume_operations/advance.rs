@@ -323,8 +323,7 @@ fn reason_to_abort(snapshot: &Snapshot, operation: &VolumeOperation, timed_out: 
 /// lease of that node has expired, and the task has been told to stop.
 fn blocking_task<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> Option<&'a Task> {
     let is_restore = matches!(operation.kind, OperationKind::Restore { .. });
-    let has_lease =
-        |node: &NodeId| lease::state_for(snapshot, node, operation.volumes.keys()) == Some(LeaseState::Held);
+    let has_lease = |node: &NodeId| lease::is_held_on_any(snapshot, node, operation.volumes.keys());
     let is_presumed = |task: &Task| {
         is_restore
             && !task.should_run()

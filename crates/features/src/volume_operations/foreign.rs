@@ -108,7 +108,7 @@ pub fn check_target(snapshot: &Snapshot, operation: &VolumeOperation, found: &Fo
         }
         let is_current = volume.copy_on(target).is_some_and(|copy| !copy.services.is_empty());
         let was_adopted = volume.adopted_on.as_ref() == Some(target);
-        // A standby's rounds have passed this check as a user's move.
+        // The label that asks for a standby is the user's choice.
         let is_chosen = matches!(operation.trigger, OperationTrigger::User | OperationTrigger::Standby)
             || operation.details.standby_time.is_some();
         let is_named = is_chosen && (is_current || was_adopted || is_revert);

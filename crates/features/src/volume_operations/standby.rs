@@ -79,10 +79,10 @@ pub fn automatic_failover(
         attempts.any(|own| own.phase_since <= now && now.since(own.phase_since) < RETRY_DELAY)
     };
     let is_due = |need: &&Need<'_>| {
-        !has_just_failed(need)
-            && is_down(snapshot.node(&need.source))
+        is_down(snapshot.node(&need.source))
             && need.lease() == Some(LeaseState::Expired)
             && need.needs_command(now).is_none()
+            && !has_just_failed(need)
     };
     if snapshot.is_rehearsal() || control::outdated_state::is_paused(snapshot) {
         return None;

@@ -102,7 +102,7 @@ impl Swarm for Node {
                 // A follower exchanges Raft messages only with the leader. It therefore relies on the leader to report
                 // lagging members, and on gossip to report live members.
                 let is_alive = liveness.get(&node).copied().flatten();
-                reachability_from_follower(is_alive, manager.client.is_lagging(*raft_id))
+                reachability_from_follower(is_alive, manager.client.lag(*raft_id).is_some())
             };
             // Users and scripts count the reachable managers to decide whether one can stop.
             let is_joining = reachability == Reachability::Reachable && !manager.raft.is_established_voter(*raft_id);

@@ -11,7 +11,7 @@ use raft::{Member, Raft, RaftView, TokioRuntime};
 use rpc::Channels;
 use rpc::proto::cluster as pb;
 use rpc::proto::cluster::cluster_client::ClusterClient;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use store::{Changes, ProposeError, ReadError, Snapshot, Store, StoreClient, Transaction};
@@ -44,11 +44,24 @@ pub(crate) struct RaftStore {
     next_read: Arc<Mutex<Option<SharedRead>>>,
     /// Locked while a read index request is in flight, so that only one is sent at a time.
     reading: Arc<tokio::sync::Mutex<()>>,
-    /// The lagging members from the leader's last response, and when it arrived.
-    lagging: LaggingMembers,
+    lagging: Arc<Mutex<LaggingMembers>>,
 }
 
-type LaggingMembers = Arc<Mutex<Option<(Instant, BTreeSet<u64>)>>>;
+/// The lagging members in the leader's last response, each with the times of the first and the last response that had it.
+#[derive(Default)]
+struct LaggingMembers(BTreeMap<u64, (Instant, Instant)>);
+
+impl LaggingMembers {
+    fn lag(&self, raft_id: u64) -> Option<Duration> {
+        self.0.get(&raft_id).filter(|(_, last)| last.elapsed() < LAGGING_TTL).map(|(first, last)| *last - *first)
+    }
+
+    fn record(&mut self, members: BTreeSet<u64>) {
+        let now = Instant::now();
+        let first = |id: u64| self.lag(id).map_or(now, |_| self.0[&id].0);
+        self.0 = members.into_iter().map(|id| (id, (first(id), now))).collect();
+    }
+}
 
 type SharedRead = Shared<BoxFuture<'static, Result<u64, ReadError>>>;
 
@@ -81,10 +94,9 @@ impl RaftStore {
         Transaction::stamp(transaction, self.run.wrapping_add(self.views.borrow().term).max(1))
     }
 
-    /// Returns whether the leader recently reported a member as lagging.
-    pub(crate) fn is_lagging(&self, raft_id: u64) -> bool {
-        let cached = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
-        cached.as_ref().is_some_and(|(at, lagging)| at.elapsed() < LAGGING_TTL && lagging.contains(&raft_id))
+    /// Returns for how long the leader has been reporting a member as lagging, if it recently did.
+    pub(crate) fn lag(&self, raft_id: u64) -> Option<Duration> {
+        self.lagging.lock().unwrap_or_else(PoisonError::into_inner).lag(raft_id)
     }
 
     async fn propose_via_leader(&self, transaction: &Transaction) -> Result<u64, ProposeError> {
@@ -156,7 +168,7 @@ impl RaftStore {
         raft: Raft<TokioRuntime>,
         mut views: watch::Receiver<RaftView>,
         channels: Channels,
-        cached: LaggingMembers,
+        cached: Arc<Mutex<LaggingMembers>>,
         started: Instant,
     ) -> Result<u64, ReadError> {
         let confirmed = async {
@@ -178,7 +190,7 @@ impl RaftStore {
                     _leader_changed = later.wait_for(|now| now.leader != view.leader) => None,
                 };
                 if let Some((index, lagging)) = response {
-                    *cached.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), lagging));
+                    cached.lock().unwrap_or_else(PoisonError::into_inner).record(lagging);
                     return Ok(index);
                 }
                 // The views end before Raft stops, when the manager shuts down.

@@ -62,7 +62,7 @@ enum Step {
 }
 
 /// The outcome that the current step allows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Harm {
     None,
     /// The database may stop, but keeps all rows.
