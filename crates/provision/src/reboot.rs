@@ -102,10 +102,6 @@ async fn reboot(ctx: &dyn Context, id: &str, destination: &Destination) -> Resul
         machine.report(ctx, "draining")?;
         let drain = |spec: &mut NodeSpec| {
             spec.labels.insert(labels::REBOOT.to_owned(), format!("{},{}", record.boot_id, record.availability));
-            // The target of an earlier drain must not apply to this one.
-            if spec.availability != "drain" {
-                spec.labels.remove(labels::DRAIN_TO);
-            }
             "drain".clone_into(&mut spec.availability);
         };
         update(ctx, id, drain).await?;

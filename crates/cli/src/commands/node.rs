@@ -329,18 +329,15 @@ async fn modify_node(
         if sets_role && confirmation.is_empty() {
             role_change::confirm(ctx, &node).await?;
         }
-        if becomes("drain") {
-            note_volumes(ctx, &node).await;
-        }
     }
     Ok(true)
 }
 
 /// Warns if a drained node still stores volumes that services use. The node must stay up until the data has moved.
-async fn note_volumes(ctx: &Context, node: &Node) {
+async fn note_volumes(ctx: &Context, id: &str) {
     // The drain has succeeded, so ignore an error. Docker does not have this endpoint.
     let volumes: Vec<SwarmVolume> = ctx.client.get("/swarmlite/volumes", &[]).await.unwrap_or_default();
-    let is_on_node = |volume: &&SwarmVolume| volume.copies.iter().any(|copy| copy.node.id == node.id);
+    let is_on_node = |volume: &&SwarmVolume| volume.copies.iter().any(|copy| copy.node.id == id);
     let in_use = volumes.iter().filter(is_on_node).filter(|volume| !volume.services.is_empty());
     let names: Vec<&str> = in_use.map(|volume| volume.name.as_str()).collect();
     if !names.is_empty() {
@@ -391,7 +388,8 @@ async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
         Some(name) => Some(node_id(ctx, name).await?),
         None => None,
     };
-    if target.is_some() && target == Some(node_id(ctx, &args.node).await?) {
+    let drained = if is_drain { Some(node_id(ctx, &args.node).await?) } else { None };
+    if target.is_some() && target == drained {
         return Err(CliError::text("--to names the drained node itself: choose another node"));
     }
     modify_node(ctx, &args.node, args.plan, args.role.is_some(), |spec| {
@@ -421,9 +419,13 @@ async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
         Ok(true)
     })
     .await?;
-    if args.wait {
-        provision::reboot::wait_until_empty(ctx, &node_id(ctx, &args.node).await?).await?;
-        ctx.note("All tasks and volumes have left the node.");
+    match drained.filter(|_| !args.plan.plan) {
+        Some(id) if args.wait => {
+            provision::reboot::wait_until_empty(ctx, &id).await?;
+            ctx.note("All tasks and volumes have left the node.");
+        }
+        Some(id) => note_volumes(ctx, &id).await,
+        None => {}
     }
     if args.plan.plan { Ok(()) } else { ctx.line(&args.node) }
 }

@@ -32,7 +32,7 @@ pub fn update(
     group: Option<&RaftGroup>,
     now: Timestamp,
 ) -> Result<Transaction, Rejection> {
-    let NodeUpdate { version, spec } = request;
+    let NodeUpdate { version, mut spec } = request;
     if !node.meta.is_current_at(version) {
         return Err(Rejection::OutOfSequence);
     }
@@ -41,6 +41,10 @@ pub fn update(
         (Role::Manager, Role::Worker) => check_demotion(state, node, group, &mut tx)?,
         (Role::Worker, Role::Manager) => invalidate_old_manager_certs(state, node, &mut tx),
         _ => {}
+    }
+    if node.spec.availability == Availability::Drain && spec.availability != Availability::Drain {
+        // The target of this drain must not apply to the next.
+        spec.labels.remove(labels::DRAIN_TO);
     }
     let becomes_active = spec.availability == Availability::Active && node.spec.availability != Availability::Active;
     let mut node = Node { spec, ..node.clone() };
@@ -215,6 +219,19 @@ mod tests {
         assert_ne!(since(&drained), NOW);
         let active = after(&drained, &changed(&drained, 4, None, |s| s.availability = Availability::Active).unwrap());
         assert_eq!(since(&active.unwrap()), NOW);
+    }
+
+    #[test]
+    fn target_of_a_drain_ends_with_it() {
+        let change =
+            |state: &Snapshot, edit: &dyn Fn(&mut NodeSpec)| after(state, &changed(state, 4, None, edit).unwrap());
+        let has_target = |state: &Snapshot| state.node(&id(4)).unwrap().spec.labels.contains_key(labels::DRAIN_TO);
+        let named = change(&swarm(), &|s| _ = s.labels.insert(labels::DRAIN_TO.into(), "other".into())).unwrap();
+        let drained = change(&named, &|s| s.availability = Availability::Drain).unwrap();
+        assert!(has_target(&change(&drained, &|_| {}).unwrap()));
+        for availability in [Availability::Active, Availability::Pause] {
+            assert!(!has_target(&change(&drained, &|s| s.availability = availability).unwrap()));
+        }
     }
 
     #[test]

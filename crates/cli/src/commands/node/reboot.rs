@@ -1,10 +1,8 @@
 //! The `node reboot` command.
 
-use crate::client::escape;
 use crate::context::Context;
 use crate::error::CliError;
 use clap::Args;
-use docker_api::Node;
 use std::collections::BTreeSet;
 
 /// Arguments of `node reboot`.
@@ -25,7 +23,7 @@ pub(crate) struct RebootArgs {
 pub(super) async fn run(ctx: &Context, args: &RebootArgs) -> Result<(), CliError> {
     let mut ids = BTreeSet::new();
     for name in &args.nodes {
-        ids.insert(ctx.client.get::<Node>(&format!("/nodes/{}", escape(name)), &[]).await?.id);
+        ids.insert(super::node_id(ctx, name).await?);
     }
     provision::reboot::run(ctx, (!args.all).then_some(&ids), args.ssh_user.as_deref()).await
 }
