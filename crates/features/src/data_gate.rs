@@ -12,6 +12,7 @@ use control::volumes::{has_had_data, recorded_mounts};
 use model::{
     DataSource, ImageReference, RecordedMount, STACK_LABEL, Service, ServiceName, ServiceSpec, UpdateState, VolumeName,
 };
+use std::path::Path;
 use store::Snapshot;
 
 /// What a request says about data, apart from the labels of its services.
@@ -66,7 +67,19 @@ fn is_undone(case: &Case<'_>) -> bool {
         !matches!(case.mount.source, DataSource::Anonymous(_))
             && kept.any(|kept| kept.service == *name && kept.path == case.target)
     };
-    is_rollback && spec.mount_at(case.target).is_none() && case.new_target().is_none() && !has_older_volume()
+    // Releases of one image can keep their data at nested paths, as PostgreSQL 17 and 18 do.
+    let has_older_mount = || {
+        let (recorded, own) = (recorded_mounts(case.before, &case.service.spec), Path::new(case.target));
+        let written = spec.mounts().iter().filter(|mount| !mount.read_only && mount.data_source().is_some());
+        let mut nested =
+            written.map(|mount| Path::new(&mount.target)).filter(|path| path.starts_with(own) || own.starts_with(path));
+        nested.any(|path| recorded.keys().all(|known| Path::new(known) != path))
+    };
+    is_rollback
+        && spec.mount_at(case.target).is_none()
+        && case.new_target().is_none()
+        && !has_older_volume()
+        && !has_older_mount()
 }
 
 /// Returns a reason for each mount whose data one of the changed `services` would lose.
