@@ -104,7 +104,7 @@ enum Command {
     Stop(ServicesArgs<compose_verbs::StopFlags>),
     /// Start stopped services
     Start(ServicesArgs<compose_verbs::StartFlags>),
-    /// Remove the project's stack, and keep its volumes
+    /// Remove the project's stack; its volumes stay unless you pass -v
     Down(compose_verbs::DownArgs),
     /// Manage the swarm's settings, join tokens and certificates
     #[command(subcommand)]

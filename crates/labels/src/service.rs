@@ -144,8 +144,8 @@ declare! {
         VOLUME_RELEASE = "swarmlite.volume.release" {
             objects: &[Service], value: List, flag: Flag::None,
             set_by: Writer, in_copy: Kept, in_bundle: Shown,
-            description: "the [data that the service may start without](volumes.md#release-data), separated by commas",
-            default: "none",
+            description: "The [data that the service may start without](volumes.md#release-data), separated by commas",
+            default: "None",
         }
         VOLUME_SHARED = "swarmlite.volume.shared" {
             objects: &[Service], value: Choice(&["true", "false"]), flag: Flag::None,
@@ -189,9 +189,9 @@ declare! {
         BACKUP_EXCLUDE = "swarmlite.backup.exclude" {
             objects: &[Service], value: Text, flag: Flag::None,
             set_by: Writer, in_copy: RemovedWithBackups, in_bundle: Shown,
-            description: "the mounts that [need no backup](backups.md#what-a-point-contains), separated by commas: host \
+            description: "The mounts that [need no backup](backups.md#what-a-point-contains), separated by commas: host \
                 paths, volumes or paths in the container",
-            default: "none",
+            default: "None",
         }
         BACKUP_COMMAND = "swarmlite.backup.command" {
             objects: &[Service], value: Text, flag: Flag::None,

@@ -63,7 +63,7 @@ declare! {
             objects: &[Swarm], value: Choice(&["all", "per-network"]), flag: Flag::Policy,
             set_by: Admin, in_copy: NotInStack, in_bundle: Shown,
             description: "which traffic between nodes is [encrypted](../guides/nodes-on-the-internet.md#encryption)",
-            default: "`per-network`",
+            default: "`all` if a node has a public address, and otherwise `per-network`",
         }
         POLICY_PREVIEW_DOMAIN = "swarmlite.policy.preview-domain" {
             objects: &[Swarm], value: Text, flag: Flag::Policy,
@@ -100,7 +100,7 @@ declare! {
         POLICY_BACKUP_HOST_PATHS = "swarmlite.policy.backup-host-paths" {
             objects: &[Swarm], value: Choice(&["on", "off"]), flag: Flag::Policy,
             set_by: Admin, in_copy: NotInStack, in_bundle: Shown,
-            description: "Whether backups include the writable [host paths](backups.md#host-paths) of Compose services",
+            description: "whether backups include the writable [host paths](backups.md#host-paths) of Compose services",
             default: "`off`, and `on` after `backup setup`",
         }
         POLICY_BACKUP_KEEP = "swarmlite.policy.backup-keep" {

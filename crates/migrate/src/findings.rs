@@ -171,7 +171,7 @@ impl Findings {
             self.data.push(format!("service {name}: {} on {nodes}", mount.source));
             if can_move && mount.kind == "bind" {
                 self.warnings.push(format!(
-                    "service {name}: a task that keeps failing may move to another node and leave its data behind in \
+                    "service {name}: if its node is drained or lost, a task may start elsewhere without the data in \
                      bind mount {}; unless the nodes share that path, add a placement constraint first",
                     mount.source
                 ));

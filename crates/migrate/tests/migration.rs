@@ -140,7 +140,7 @@ fn unconstrained_bind_mount_causes_a_warning() {
     swarm.nodes =
         serde_json::from_value(json!([{"ID": "a", "Description": {"Hostname": "one"}}, {"ID": "b"}])).unwrap();
     swarm.services[0].spec.task_template.container_spec.as_mut().unwrap().mounts[0].kind = "bind".into();
-    assert!(Findings::of(&swarm).warnings.concat().contains("behind in bind mount /srv"));
+    assert!(Findings::of(&swarm).warnings.concat().contains("without the data in bind mount /srv"));
     swarm.services[0].spec.task_template.placement.get_or_insert_default().constraints.push("node.id==a".into());
     assert!(!Findings::of(&swarm).warnings.concat().contains("bind mount"));
 }

@@ -33,7 +33,7 @@ pub(crate) enum StackCommand {
     /// Deploy a new stack or update an existing stack
     #[command(visible_alias = "up")]
     Deploy(deploy::StackDeployArgs),
-    /// Continue a stack from its standby, if that does not happen by itself; the lost node must be off
+    /// Continue a stack from its standby, if that does not happen automatically; the lost node must be off
     Failover(StackArgs<WaitFlags>),
     /// List the last versions of a stack, or show what one of them changed
     History(StackArgs<history::HistoryFlags>),

@@ -45,7 +45,7 @@ pub(crate) enum VolumeCommand {
     Ls(list::LsArgs),
     /// Move a volume and its tasks to another node; the tasks stop only while the last changes are copied
     Move(MoveArgs),
-    /// Free the data of deleted volumes for good
+    /// Free the data of deleted volumes permanently
     Purge(retired::RetiredArgs),
     /// Restore a volume from a backup; the previous data stays as a stale copy
     Restore(backups::RestoreArgs),
