@@ -169,6 +169,22 @@ async fn silent_node_is_no_second_writer() -> Outcome<()> {
         let rescued = rows_of_lost_writes(cluster).await?;
         ensure((written..=written + 1).contains(&rescued), format!("the copy has {rescued} of {written} rows"))?;
 
+        log_step("without a lease, a failover takes one command");
+        let (source, _) = running_container(cluster, "shop_sqlite").await?;
+        let (via, writer) = ((source + 1) % 3, databases.start_writer_after("sqlite", rows).await?);
+        let required = writer.wait_for_rows(10).await?;
+        next_round(cluster, via).await?;
+        cluster.nodes[source].terminate().await?;
+        cluster.cut_power(source);
+        let (api, path) = (cluster.nodes[via].api(), format!("/nodes/{}", cluster.nodes[source].id));
+        let is_down = || async { ensure(api.get(&path).await?["Status"]["State"] == "down", "it is up") };
+        wait::until("the node is down", TIMEOUT, is_down).await?;
+        run(&cluster.nodes[via], &format!("stack failover {PROJECT}")).await?;
+        let rows = databases.count_rows("sqlite").await?;
+        ensure((required..=writer.wait_for_end().await? + 1).contains(&rows), format!("the standby has {rows} rows"))?;
+        cluster.boot(source).await?;
+        cluster.wait_all_ready().await?;
+
         log_step("a daemon that stops cleanly leaves the database running");
         let (source, _) = running_container(cluster, "shop_sqlite").await?;
         let (via, writer) = ((source + 1) % 3, databases.start_writer_after("sqlite", rows).await?);

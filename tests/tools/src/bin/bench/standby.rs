@@ -4,13 +4,14 @@
 use crate::cpu::CpuMeter;
 use crate::settle::settle;
 use crate::table::{Measurement, Product, ResultTable};
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use swarmlite_tests::cluster::update_service;
 use swarmlite_tests::postgres::{self, Database, RowWriter};
 use swarmlite_tests::reboots::{Reboots, Site};
-use swarmlite_tests::{Cluster, ClusterOptions, Outcome, programs, volumes};
+use swarmlite_tests::{ApiClient, Cluster, ClusterOptions, Outcome, programs, volumes, wait};
 
 /// The rows of these benchmarks.
 pub(crate) const ROW: u8 = 43;
@@ -65,12 +66,12 @@ async fn measure_size(cluster: &mut Cluster, gigabytes: u64, table: &mut ResultT
 
     update_service(&api, postgres::SERVICE, |spec| spec["Labels"]["swarmlite.volume.on-node-loss"] = "failover".into())
         .await?;
-    let name = volumes::next_round(&api, STACK, ROUND_TIMEOUT).await?["StandbyNode"].take();
+    let name = next_round(&api).await?["StandbyNode"].take();
     let standby = cluster.nodes.iter().position(|node| name == node.name()).ok_or("the standby is on no node")?;
     let meter = |node: usize| CpuMeter::start(&Vec::from_iter(cluster.nodes[node].pid()));
     let (meters, began, mut freezes) = ([meter(source)?, meter(standby)?], Instant::now(), Vec::new());
     while began.elapsed() < PERIOD {
-        let round = volumes::next_round(&api, STACK, ROUND_TIMEOUT).await?;
+        let round = next_round(&api).await?;
         freezes.push(round["Freeze"].as_f64().ok_or("the round has no freeze")? / 1e9);
     }
     let (period, ours, interval) =
@@ -88,7 +89,7 @@ async fn measure_size(cluster: &mut Cluster, gigabytes: u64, table: &mut ResultT
         put(&format!("disk-{side}"), Measurement::new((after[node] - before[node]) / 1e6));
     }
 
-    volumes::next_round(&api, STACK, ROUND_TIMEOUT).await?;
+    next_round(&api).await?;
     let (mut outages, mut losses) = (Vec::new(), Vec::new());
     let cuts = if gigabytes == 1 { CUTS } else { 1 };
     for cut in 1..=cuts {
@@ -100,7 +101,7 @@ async fn measure_size(cluster: &mut Cluster, gigabytes: u64, table: &mut ResultT
         if cut < cuts {
             cluster.boot(source).await?;
             cluster.wait_all_ready().await?;
-            volumes::next_round(&api, STACK, ROUND_TIMEOUT).await?;
+            next_round(&api).await?;
         }
     }
     put("outage", Measurement::worst(&outages));
@@ -108,7 +109,19 @@ async fn measure_size(cluster: &mut Cluster, gigabytes: u64, table: &mut ResultT
     Ok(())
 }
 
-/// Creates the database. Each commit of the writer also updates another page of the large table.
+/// Waits for the next round. Fails as soon as `status` says why the standby has stopped following the database.
+async fn next_round(api: &ApiClient) -> Outcome<Value> {
+    let problem = wait::until_command("the standby falls behind", ROUND_TIMEOUT, || async {
+        let loss = volumes::node_loss(api, STACK).await?;
+        loss["StandbyNode"].as_str().and(loss["Remedy"].as_str()).map(str::to_owned).ok_or_else(|| loss.to_string())
+    });
+    tokio::select! {
+        round = volumes::next_round(api, STACK, ROUND_TIMEOUT) => round,
+        problem = problem => Err(format!("the standby is behind, because {}", problem?)),
+    }
+}
+
+/// Creates the database. Each commit of the writer also updates another page in one gigabyte of the large table.
 async fn deploy(cluster: &Cluster, gigabytes: u64) -> Outcome<Database> {
     postgres::import_image(cluster).await?;
     let mut spec = postgres::spec();
@@ -118,7 +131,7 @@ async fn deploy(cluster: &Cluster, gigabytes: u64) -> Outcome<Database> {
     let fill = format!(
         "CREATE TABLE orders AS SELECT id, 0 AS changes, repeat('x', 1080) AS padding FROM generate_series(0, {rows}) id"
     );
-    let touch = format!("UPDATE orders SET changes = changes + 1 WHERE id = NEW.number * 7919 % {rows}");
+    let touch = format!("UPDATE orders SET changes = changes + 1 WHERE id = NEW.number * 7919 % {ROWS_PER_GB}");
     for sql in [&fill, "CREATE INDEX ON orders (id)", "VACUUM FREEZE orders", "CHECKPOINT"] {
         database.query(sql).await?;
     }
