@@ -1,7 +1,6 @@
 //! Pure functions that decide which hosts need an ACME certificate, and when. `order` places the orders.
 
 use crate::renewal::{RenewalInfo, hash};
-use compact::{Collect, Sort};
 use control::acme_settings::AcmeSettings;
 use control::certificate_use::{IMPORTED, ordered_from};
 use control::change::Rejection;
@@ -13,7 +12,7 @@ use model::{
     DependencySpec, SecretId, StackCopy, Timestamp,
 };
 use routes::Host;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::{Kind, Snapshot, Transaction};
 
@@ -73,7 +72,7 @@ pub(crate) struct DueWork {
 pub(crate) fn unused_records(snapshot: &Snapshot) -> Vec<ChallengeRecord> {
     let Some(acme) = snapshot.cluster().map(|cluster| &cluster.acme) else { return Vec::new() };
     let used = acme.orders.values().filter_map(|order| order.open.as_ref()?.dns_record.as_ref());
-    let used: BTreeSet<_> = used.map(|record| (&record.name, &record.value)).collect_set();
+    let used: BTreeSet<_> = used.map(|record| (&record.name, &record.value)).collect();
     acme.dns_records.iter().filter(|record| !used.contains(&(&record.name, &record.value))).cloned().collect()
 }
 
@@ -114,7 +113,7 @@ pub(crate) fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp)
             later.push(at);
         }
     }
-    hosts.sort_compact();
+    hosts.sort();
     let hosts = hosts.into_iter().take(MAX_CONCURRENT_ORDERS).map(|(_, host)| host).collect();
     DueWork { hosts, renewal_queries, next: later.into_iter().min() }
 }
@@ -179,7 +178,7 @@ fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy, existing: &[Certific
     let names = names.into_iter().map(ToString::to_string).filter(is_eligible);
     let (mut wildcards, mut hosts): (BTreeSet<_>, BTreeSet<_>) = names.partition(|name| name.starts_with("*."));
     let renewable = existing.iter().filter(|cert| cert.ordered_from.is_some()).flat_map(|cert| &cert.names);
-    let renewable: BTreeSet<&String> = renewable.collect_set();
+    let renewable: BTreeSet<&String> = renewable.collect();
     if settings.dns.is_some() {
         // Keep renewing an existing wildcard certificate as long as it covers a route's host, even if no route or
         // setting names the wildcard.
@@ -316,7 +315,7 @@ pub(crate) fn store_certificate(
     new: SecretId,
     now: Timestamp,
 ) -> Result<Transaction, String> {
-    let labels = compact::map([(DependencySpec::CERTIFICATE.to_owned(), directory.to_owned())]);
+    let labels = BTreeMap::from([(DependencySpec::CERTIFICATE.to_owned(), directory.to_owned())]);
     let named = |name: &DependencyName| state.named(Kind::Secret, name.as_str()).and_then(|object| object.dependency());
     let is_free = |name: &DependencyName| named(name).is_none_or(|old| ordered_from(&old.spec).is_some());
     // Use a hashed name if `certificate.<host>` is too long or already belongs to a user's secret.

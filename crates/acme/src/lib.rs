@@ -25,7 +25,6 @@ pub use retry_after::parse as parse_retry_after;
 
 use certificates::{Certificate, DueWork, due, prune};
 use cleanup::RecordCleanup;
-use compact::Collect;
 use control::certificate_use::ordered_from;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -130,5 +129,5 @@ fn certificates(state: &Snapshot, mut cached: CertificateCache) -> CertificateCa
         // The secret's labels may have changed since it was cached.
         Some((id, Certificate { ordered_from: ordered_from(&secret.spec).cloned(), ..known }))
     });
-    read.collect_map()
+    read.collect()
 }

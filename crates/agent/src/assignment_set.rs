@@ -3,7 +3,6 @@
 
 use crate::assignment::{self, Assignment, AssignmentId, InvalidUpdate};
 use crate::networks::NetworksDelta;
-use compact::Collect;
 use model::{Data, PayloadId, Task, TaskId};
 use rpc::proto::dispatcher as proto;
 use serde::{Deserialize, Serialize};
@@ -152,7 +151,7 @@ impl UpdateAssembler {
 impl AssignmentSet {
     /// Restores the set from the state file. Only tasks are persisted, and the manager resends the rest.
     pub(crate) fn restored(position: Option<Position>, tasks: Vec<Task>) -> AssignmentSet {
-        let assigned = tasks.into_iter().map(Assignment::from).map(|a| (a.id(), a)).collect_map();
+        let assigned = tasks.into_iter().map(Assignment::from).map(|a| (a.id(), a)).collect::<BTreeMap<_, _>>();
         AssignmentSet { position, assigned }
     }
 
@@ -173,7 +172,7 @@ impl AssignmentSet {
     /// Returns the secret and config payloads.
     pub(crate) fn payloads(&self) -> BTreeMap<PayloadId, Data> {
         let payloads = self.assigned.values().filter_map(Assignment::payload);
-        payloads.map(|p| (p.id.clone(), p.data.clone())).collect_map()
+        payloads.map(|p| (p.id.clone(), p.data.clone())).collect()
     }
 
     /// Applies an update, or rejects it without changing anything. `accept_stale` disables the check for stale updates.

@@ -4,7 +4,6 @@
 
 use crate::names::TaskEndpoint;
 use crate::{AgentConfig, AgentContext, NODE_LABEL, OutwardAddresses, StandaloneContainers};
-use compact::Collect;
 use engine::{EngineError, NetworkEndpoint, NetworkState, NewNetwork};
 use ipnet::IpNet;
 use model::{
@@ -263,7 +262,7 @@ fn data_path_state(
     outward: &mut watch::Receiver<OutwardAddresses>,
     hosts_dir: &mut watch::Receiver<Option<PathBuf>>,
 ) -> Option<Arc<DesiredNetworks>> {
-    let outward = outward.borrow_and_update().keys().cloned().collect_set();
+    let outward = outward.borrow_and_update().keys().cloned().collect::<BTreeSet<_>>();
     let hosts_dir = hosts_dir.borrow_and_update().clone();
     let received = received.borrow_and_update().clone();
     let mut desired = received?.avoiding(&unresponsive.borrow_and_update());

@@ -3,7 +3,6 @@
 use crate::handle::WorkerHandle;
 use crate::standalone::RETRY_DELAY;
 use crate::{AgentContext, attach};
-use compact::Collect;
 use engine::EngineError;
 use model::{Network, NetworkId};
 use seams::RetryLog;
@@ -19,7 +18,7 @@ pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, wor
     loop {
         desired.mark_unchanged();
         let attachable = context.networks.node.attachable();
-        let ids: BTreeSet<NetworkId> = attachable.iter().map(|network| network.id.clone()).collect_set();
+        let ids: BTreeSet<NetworkId> = attachable.iter().map(|network| network.id.clone()).collect();
         let mut delay = context.config.resync_period;
         if created.as_ref() != Some(&ids) {
             // The first pass removes no networks, because it may be using stale state that was saved before a restart.

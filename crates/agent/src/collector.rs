@@ -2,7 +2,6 @@
 //! [`RetiredVolume::LIFETIME`], unless a user purges it or the disk runs low, and a user can bring it back until then.
 
 use crate::AgentContext;
-use compact::Sort;
 use engine::staging::{staged_for, staging_labels};
 use model::{RemovalFacts, RetiredVolume, Timestamp, VolumeFailure, VolumeName};
 use seams::RandExt as _;
@@ -62,7 +61,7 @@ fn cannot_keep(name: &VolumeName, error: VolumeFailure) -> VolumeFailure {
 /// Returns the retired data, oldest first.
 pub(crate) async fn list(context: &AgentContext) -> Result<Vec<RetiredVolume>, VolumeFailure> {
     let mut all = context.engine.retired().await?;
-    all.sort_compact_by_key(|entry| entry.retired_at);
+    all.sort_by_key(|entry| entry.retired_at);
     Ok(all)
 }
 

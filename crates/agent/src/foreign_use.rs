@@ -2,7 +2,6 @@
 
 use crate::AgentContext;
 use crate::handle::WorkerHandle;
-use compact::Collect;
 use engine::data_search::Locations;
 use engine::{Engine, ForeignSummary};
 use model::{ForeignContainer, ForeignUse, SecondWriter, Task};
@@ -90,7 +89,8 @@ async fn second_writers(engine: &dyn Engine, containers: &[ForeignSummary], task
     let running = Vec::from_iter(containers.iter().filter(|found| found.container.is_running).cloned());
     let exclusive = tasks.iter().filter(|task| task.data().is_exclusive);
     let data = Vec::from_iter(exclusive.flat_map(|task| written_data(task).map(move |source| (task, source))));
-    let locations = Locations::of(engine, &data.iter().map(|(_, source)| source.clone()).collect_set(), &running).await;
+    let locations =
+        Locations::of(engine, &data.iter().map(|(_, source)| source.clone()).collect::<BTreeSet<_>>(), &running).await;
     let mut all = BTreeSet::new();
     for (task, source) in &data {
         all.extend(running.iter().filter(|found| locations.writes_to(&found.container, source)).map(|found| {

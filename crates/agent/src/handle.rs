@@ -7,7 +7,6 @@ use crate::networks::ReceivedNetworks;
 use crate::outbox::Outbox;
 use crate::plugin_owners::{ClaimOutcome, OwnedPlugin, OwnedPlugins, PluginClaim};
 use crate::runner::container_of;
-use compact::{Collect, Sort};
 use engine::{ContainerEvent, ContainerSummary};
 use model::{NetworkId, PayloadId, Task, TaskId, TaskStatus};
 use parking_lot::Mutex;
@@ -175,7 +174,7 @@ impl WorkerHandle {
     pub(crate) fn tasks_with(&self, container: &str) -> Vec<Task> {
         let has_it = |task: &&Task| task.status.container.as_ref().is_some_and(|own| own.id == container);
         let mut tasks = Vec::from_iter(self.view.lock().iter().filter(has_it).cloned());
-        tasks.sort_compact_by_key(|task| task.status.container_turn());
+        tasks.sort_by_key(|task| task.status.container_turn());
         tasks
     }
 
@@ -191,20 +190,19 @@ impl WorkerHandle {
     ) -> std::collections::BTreeMap<TaskId, Option<String>> {
         let view = self.view.lock();
         let live = view.iter().filter(|t| !t.status.state.is_terminal() && select(t));
-        live.map(|t| (t.id.clone(), container_of(&t.status).filter(|id| !id.is_empty()).map(str::to_owned)))
-            .collect_map()
+        live.map(|t| (t.id.clone(), container_of(&t.status).filter(|id| !id.is_empty()).map(str::to_owned))).collect()
     }
 
     /// Returns the networks of all non-terminal tasks.
     pub(crate) fn networks(&self) -> BTreeSet<NetworkId> {
         let view = self.view.lock();
         let live = view.iter().filter(|t| !t.status.state.is_terminal());
-        live.flat_map(|t| &t.attachments).map(|at| at.network.clone()).collect_set()
+        live.flat_map(|t| &t.attachments).map(|at| at.network.clone()).collect()
     }
 
     /// Returns the `model::image_key` of every task's image, including tasks that have ended.
     pub(crate) fn image_keys(&self) -> BTreeSet<String> {
-        self.view.lock().iter().filter_map(|t| t.spec.container()).map(|c| model::image_key(&c.image)).collect_set()
+        self.view.lock().iter().filter_map(|t| t.spec.container()).map(|c| model::image_key(&c.image)).collect()
     }
 
     /// Returns the sorted IDs of the selected running tasks, and their containers in the same order.

@@ -11,7 +11,6 @@ mod records;
 
 use crate::handle::WorkerHandle;
 use crate::{AgentContext, disk, names};
-use compact::Collect;
 use engine::EngineError;
 use images::{Downloader, ImageError};
 use loads::Loads;
@@ -21,7 +20,7 @@ use records::{PRESSURE_GRACE_PERIOD, Records};
 use rpc::proto::dispatcher::CheckImagesRequest;
 use rpc::proto::dispatcher::dispatcher_client::DispatcherClient;
 use seams::Disk;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -190,7 +189,7 @@ async fn pull_from_registry(context: &AgentContext, reference: &str, auth: Optio
         Ok(Some(image)) if !images.records.lock().contains(&image.id) => None,
         // Pulling a digest always yields the same image, so there is no need to list the engine's other images.
         Ok(Some(image)) if ImageReference::new(reference).is_pinned() => {
-            Some(compact::map([(image.id, image.references)]))
+            Some(BTreeMap::from([(image.id, image.references)]))
         }
         Ok(_) => engine.images().await.ok(),
     };
@@ -247,11 +246,11 @@ pub(crate) async fn clean_up(
                 continue;
             }
         };
-        let needed = response.needed.into_iter().collect_set();
+        let needed = response.needed.into_iter().collect::<BTreeSet<_>>();
         grace = Some(Duration::from_millis(response.grace_period_ms)).filter(|grace| !grace.is_zero());
         let unused = if grace.is_some() { &checked_keys - &needed } else { BTreeSet::new() };
         records.lock().mark_unused(&unused, Instant::now());
-        records.lock().mark_deleted(&response.unknown.into_iter().collect_set());
+        records.lock().mark_deleted(&response.unknown.into_iter().collect::<BTreeSet<_>>());
         if let Some(grace) = grace {
             remove_due(context, worker, grace, checked_at + RESPONSE_TTL).await;
         }

@@ -8,7 +8,6 @@
 //! Protection is best effort, and a failure blocks nothing. If a volume is lost anyway, the next task waits for it
 //! (`Task::required_volumes`).
 
-use compact::Collect;
 use engine::Engine;
 use futures::future::BoxFuture;
 use model::{NodeId, Parked, Task, TaskState, VolumeName, limits};
@@ -250,7 +249,7 @@ impl Keepers {
             }
             let volumes: BTreeSet<VolumeName> = {
                 let state = self.state.lock();
-                state.kept.keys().chain(&state.needs.wanted).chain(&state.protected).cloned().collect_set()
+                state.kept.keys().chain(&state.needs.wanted).chain(&state.protected).cloned().collect::<BTreeSet<_>>()
             };
             for volume in &volumes {
                 let (is_needed, is_due) = {

@@ -3,7 +3,6 @@
 //! Several tasks of a slot have the same volume, but the leader may have marked it in only one of them. The mark is
 //! therefore saved with the agent's state until the last of those tasks is gone.
 
-use compact::Collect;
 use model::{Task, TaskStatus, VolumeName};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -40,7 +39,7 @@ impl KeptVolumes {
     ) -> BTreeSet<VolumeName> {
         let mut kept = self.0.lock();
         let mut next: BTreeSet<VolumeName> =
-            assigned.iter().flat_map(|task| task.data().kept_volumes.values()).cloned().collect_set();
+            assigned.iter().flat_map(|task| task.data().kept_volumes.values()).cloned().collect();
         for Holder { task, status, is_deleted } in holders {
             // The agent has missed the task's last versions, and one of them may have had the mark.
             let is_unsure =

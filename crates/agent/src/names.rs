@@ -1,7 +1,6 @@
 //! The names and labels of task containers. They match Docker Swarm's (moby
 //! daemon/cluster/executor/container/container.go), with additional labels.
 
-use compact::Collect;
 use engine::{NetworkEndpoint, NewContainer};
 use model::{
     ContainerSpec, GenericResource, Network, NodeId, TASK_NAME_LABEL, Task, TaskId, has_copied_labels, secret_env,
@@ -77,7 +76,7 @@ pub(crate) fn new_container(task: &Task, node: &NodeId, mut spec: ContainerSpec)
     ]
     .into_iter()
     .map(|(k, v)| (k.to_owned(), v))
-    .collect_map();
+    .collect();
     if task.spec.has_secret_variables() {
         labels.insert(secret_env::CONTAINER_LABEL.to_owned(), task.spec.secret_variable_names());
     }

@@ -1,6 +1,5 @@
 //! The queue of task statuses for the managers. It keeps each task's latest status until it is acknowledged.
 
-use compact::Sort;
 use model::{TaskId, TaskStatus};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -81,7 +80,7 @@ impl Outbox {
     fn batch(&self, limit: usize) -> Batch {
         let pending = self.pending.lock();
         let mut entries: Vec<_> = pending.by_task.iter().map(|(id, (n, s))| (*n, id.clone(), s.clone())).collect();
-        entries.sort_compact_by_key(|(n, ..)| *n);
+        entries.sort_by_key(|(n, ..)| *n);
         entries.truncate(limit.clamp(1, MAX_BATCH));
         let sequences = entries.iter().map(|(n, ..)| *n).collect();
         Batch { statuses: entries.into_iter().map(|(_, id, s)| (id, s)).collect(), sequences }

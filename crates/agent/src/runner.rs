@@ -25,7 +25,6 @@ use crate::handle::{WorkerHandle, WorkerMessage};
 use crate::names;
 use crate::step::{self, Action, ErrorOutcome, FailureCounts, NextStep, ObservedContainer, StepInput, TaskGoal};
 use crate::validate;
-use compact::Collect;
 use early_checks::EarlyChecks;
 use engine::{Blame, ContainerPhase, ContainerState, ContainerSummary, EngineError};
 use files::FileState;
@@ -35,6 +34,7 @@ use model::{ContainerStatus, StartFault, Task, TaskCause, TaskState, TaskStatus,
 use readiness::Readiness;
 use seams::{RandExt as _, must_finish};
 use start::StartAttempts;
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -527,7 +527,8 @@ pub(crate) fn is_out_of_sync(task: &Task, status: &TaskStatus, container: Option
             // An empty port list is not a mismatch, because the engine does not list ports that the network driver
             // publishes.
             let other_ports = |c: &ContainerSummary| {
-                !c.ports.is_empty() && c.ports.iter().collect_set() != status.ports.iter().collect_set()
+                !c.ports.is_empty()
+                    && c.ports.iter().collect::<BTreeSet<_>>() != status.ports.iter().collect::<BTreeSet<_>>()
             };
             let is_other = |c: &ContainerSummary| container_of(status) != Some(c.id.as_str());
             let lacks_name = |c: &ContainerSummary| task.chosen_container_name().is_some_and(|name| name != c.name);

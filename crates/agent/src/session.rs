@@ -7,7 +7,6 @@ use crate::outbox::MAX_BATCH;
 use crate::requests::RequestContext;
 use crate::standalone::ManagerSession;
 use crate::{AgentContext, RoutedService, Routing, SessionInfo, exec, images, logs, usage};
-use compact::Collect;
 use futures::future::join;
 use model::{Availability, NodeDescription, NodeTls, RaftTicks, Role, SharedKey};
 use parking_lot::Mutex;
@@ -15,6 +14,7 @@ use rpc::proto::dispatcher as proto;
 use rpc::proto::dispatcher::dispatcher_client::DispatcherClient;
 use rpc::proto::dispatcher::session_request::Body;
 use seams::{Backoff, RetryLog, Tasks, restart_on_panic};
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -353,8 +353,8 @@ impl Session {
         let subnets = |values: &[String]| values.iter().filter_map(|subnet| subnet.parse().ok()).collect();
         let routing = message.routing.map_or(Routing::Off, |routing| Routing::On {
             // Each entry is the ID of a secret. Skip an invalid ID, because it cannot match any secret.
-            certificates: routing.certificates.iter().filter_map(|id| id.parse().ok()).collect_set(),
-            acme_challenges: routing.answers.into_iter().collect_map(),
+            certificates: routing.certificates.iter().filter_map(|id| id.parse().ok()).collect(),
+            acme_challenges: routing.answers.into_iter().collect(),
             services: routing.services.into_iter().filter_map(routed_service).collect(),
             access_log: routing.is_logged,
             load_balancers: subnets(&routing.balancers),
@@ -617,8 +617,8 @@ fn describe_request(description: &NodeDescription) -> proto::SessionRequest {
 }
 
 fn routed_service(service: proto::RoutedService) -> Option<RoutedService> {
-    let labels = service.labels.into_iter().collect_map();
-    let canary_tasks = service.canary_tasks.iter().filter_map(|id| id.parse().ok()).collect_set();
+    let labels = service.labels.into_iter().collect::<BTreeMap<_, _>>();
+    let canary_tasks = service.canary_tasks.iter().filter_map(|id| id.parse().ok()).collect::<BTreeSet<_>>();
     let canary_percent = u8::try_from(service.canary_percent).unwrap_or(100);
     let id = service.service_id.parse().ok()?;
     Some(RoutedService { id, name: service.name, labels, canary_tasks, canary_percent })

@@ -8,7 +8,6 @@
 
 use crate::{AgentContext, TASK_LABEL};
 use async_trait::async_trait;
-use compact::Collect;
 use engine::{EngineError, NetworkMember, NetworkState};
 use ipnet::IpNet;
 use model::{AddressRequest, NetworkId, PackedEndpoint, ReportedAttachment, StandaloneContainer};
@@ -154,7 +153,7 @@ impl StandaloneContainers {
         let in_use = addresses_in_use(driver);
         let mut pending = self.pending.lock();
         pending.retain(|at, since| since.elapsed() < UNUSED_ADDRESS_TTL && !in_use.contains(at));
-        pending.keys().cloned().collect_set()
+        pending.keys().cloned().collect()
     }
 
     /// Returns an address that one of this node's standalone containers used earlier and that is now free. The managers
@@ -188,7 +187,7 @@ impl StandaloneContainers {
         let in_use = addresses_in_use(driver);
         let mut allocated_here = self.allocated_here.lock();
         allocated_here.retain(|at, since| since.elapsed() < UNUSED_ADDRESS_TTL || in_use.contains(at));
-        allocated_here.keys().cloned().collect_set()
+        allocated_here.keys().cloned().collect()
     }
 
     async fn request_address(&self, address_request: &AddressRequest, deadline: Instant) -> AddressReply {
@@ -273,7 +272,7 @@ fn addresses_in_use(driver: &DriverState) -> BTreeSet<(NetworkId, IpAddr)> {
         .filter_map(|engine_endpoint| Some((driver.networks.get(&engine_endpoint.network)?, engine_endpoint)));
     engine_endpoints
         .flat_map(|(network, engine_endpoint)| engine_endpoint.addresses.iter().map(|a| (network.id.clone(), a.addr())))
-        .collect_set()
+        .collect()
 }
 
 /// Starts the containers that the engine failed to restart because it could not get an address. This happens after a
@@ -402,7 +401,7 @@ impl Reporter {
     /// Looks up the containers of unknown endpoints in the engine.
     async fn refresh_members(&mut self, desired: &DesiredNetworks, driver: &DriverState) -> Result<(), String> {
         let unknown = engine_endpoints(desired, driver).filter(|(id, ..)| !self.members.contains_key(*id));
-        let networks: BTreeSet<&String> = unknown.map(|(_, engine_endpoint, _)| &engine_endpoint.network).collect_set();
+        let networks: BTreeSet<&String> = unknown.map(|(_, engine_endpoint, _)| &engine_endpoint.network).collect();
         for network in networks {
             let found = self.context.engine.network_members(network).await.map_err(|error| error.to_string())?;
             self.members.extend(found.into_iter().map(|member| (member.endpoint.clone(), member)));
@@ -437,7 +436,7 @@ fn engine_endpoints<'a>(
 ) -> impl Iterator<Item = (&'a String, &'a driver::Endpoint, &'a NetworkId)> {
     let tasks = desired.endpoints.values().filter(|e| !e.is_standalone && e.data_path() == desired.data_path);
     let task_addresses: BTreeSet<(&NetworkId, IpAddr)> =
-        tasks.flat_map(|e| e.addresses().iter().map(move |a| (&e.network, *a))).collect_set();
+        tasks.flat_map(|e| e.addresses().iter().map(move |a| (&e.network, *a))).collect();
     driver.endpoints.iter().filter_map(move |(id, engine_endpoint)| {
         let network = &driver.networks.get(&engine_endpoint.network)?.id;
         let is_attachable =
@@ -468,7 +467,7 @@ fn outward(
         .flat_map(|(id, engine_endpoint, on)| {
             engine_endpoint.addresses.iter().map(|a| ((on.clone(), a.addr()), id.clone()))
         })
-        .collect_map()
+        .collect()
 }
 
 /// Returns the attachments to report, and whether the container of every endpoint has been identified.

@@ -5,7 +5,6 @@
 //! its own loop, and a slow container engine delays only the resource reports.
 
 use crate::requests::RequestContext;
-use compact::Collect;
 use engine::{UsageReading, UsageTarget};
 use model::{HostSample, ResourceSample, TaskId, UsageReport};
 use parking_lot::Mutex;
@@ -104,7 +103,7 @@ impl Reporter<'_> {
         let readings = ids.into_iter().zip(readings);
         readings
             .filter_map(|(id, reading)| Some((id.clone(), meters.entry(id).or_default().update(reading)?)))
-            .collect_map()
+            .collect()
     }
 
     async fn sample_host(&self, meter: &mut RateMeter) -> Option<HostSample> {
@@ -144,7 +143,7 @@ impl Reporter<'_> {
                 *self.schedule.lock() = Schedule {
                     normal: interval(schedule.normal_interval_ms),
                     fast: interval(schedule.fast_interval_ms),
-                    fast_services: schedule.fast_service_ids.into_iter().collect_set(),
+                    fast_services: schedule.fast_service_ids.into_iter().collect(),
                 };
             }
             Ok(Err(status)) => tracing::debug!("failed to report resource usage: {}", rpc::describe(&status)),

@@ -10,7 +10,6 @@ mod transfer;
 
 use crate::requests::{RequestContext, RequestLimiter};
 use crate::{collector, marks, names};
-use compact::Collect;
 use engine::staging::{self, StagingOutcome};
 use engine::{Engine, RepositoryAccess, VolumeSize, VolumeUser, VolumeWork};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -253,7 +252,9 @@ async fn execute(
         }
         VolumeRequest::ListOfStack { stack } => {
             let found = engine.volumes_with_label(STACK_LABEL, &stack).await?.into_iter();
-            Ok(VolumeResponse::OfStack(found.map(|(name, state)| (name, state.unsupported.is_none())).collect_map()))
+            Ok(VolumeResponse::OfStack(
+                found.map(|(name, state)| (name, state.unsupported.is_none())).collect::<BTreeMap<_, _>>(),
+            ))
         }
         VolumeRequest::RemoveOfStack { stack, volume } => remove_of_stack(node, &stack, &volume).await.map(done),
         VolumeRequest::RunCommand { task, command } => command::run(node, &task, command).await.map(done),
@@ -322,7 +323,7 @@ async fn inspect(
     } else {
         results.try_collect().await?
     };
-    let volumes: BTreeMap<_, _> = results.into_iter().flatten().collect_map();
+    let volumes: BTreeMap<_, _> = results.into_iter().flatten().collect();
     Ok(VolumeResponse::Usage { volumes, free_bytes: free.bytes, free_inodes: free.inodes })
 }
 

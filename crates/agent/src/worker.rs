@@ -15,7 +15,6 @@ use crate::runner::{self, Runner, TaskDirective, TaskPayloads};
 use crate::state_file::{self, SavedState};
 use crate::step::TaskGoal;
 use crate::{AgentContext, attach, names};
-use compact::{Collect, Sort};
 use engine::{ContainerSummary, FileSetId};
 use model::{Task, TaskId, TaskState, TaskStatus};
 use parking_lot::Mutex;
@@ -178,7 +177,8 @@ impl Worker {
             }
             WorkerMessage::EngineReconnected => self.runners.values().for_each(|r| r.wakeup.notify_one()),
             WorkerMessage::ContainersListed(containers) => {
-                let by_task = self.owners(&containers).filter_map(|(task, c)| Some((task?, c))).collect_map();
+                let by_task =
+                    self.owners(&containers).filter_map(|(task, c)| Some((task?, c))).collect::<BTreeMap<_, _>>();
                 for (id, runner_handle) in &self.runners {
                     let (task, listed) =
                         (Arc::clone(&runner_handle.directives.borrow().task), by_task.get(id).copied());
@@ -221,10 +221,12 @@ impl Worker {
         containers: &'a [ContainerSummary],
     ) -> impl Iterator<Item = (Option<TaskId>, &'a ContainerSummary)> {
         let mut users = Vec::from_iter(self.runners.iter());
-        users.sort_compact_by_key(|(_, runner)| runner.status.container_turn());
+        users.sort_by_key(|(_, runner)| runner.status.container_turn());
         // The last user of a container replaces the earlier ones.
-        let by_id =
-            users.into_iter().filter_map(|(task, r)| Some((runner::container_of(&r.status)?, task))).collect_map();
+        let by_id = users
+            .into_iter()
+            .filter_map(|(task, r)| Some((runner::container_of(&r.status)?, task)))
+            .collect::<BTreeMap<_, _>>();
         containers.iter().filter_map(move |container| {
             let named = names::task_of(&container.name, &container.labels, &self.context.config.node_id)?;
             // A container gets a chosen name only after a status has its ID.
@@ -445,7 +447,7 @@ impl Worker {
     fn sweep_files(&self, tasks: Vec<String>) {
         let node = self.context.config.node_id.as_str();
         let creators = self.runners.values().filter_map(|runner| Some(&runner.status.resumption()?.creator));
-        let owners = self.runners.keys().chain(creators).map(TaskId::as_str).collect_set();
+        let owners = self.runners.keys().chain(creators).map(TaskId::as_str).collect::<BTreeSet<_>>();
         let known = |task: &String| owners.contains(task.as_str());
         let set_ids = tasks.iter().filter(|t| !known(t)).filter_map(|task| FileSetId::new(node, task).ok());
         let set_ids: Vec<FileSetId> = set_ids.collect();

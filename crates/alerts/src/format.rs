@@ -1,7 +1,6 @@
 //! Renders alerts as webhook messages in the Slack, ntfy and Alertmanager formats. Alerts contain untrusted names and
 //! error texts from users, registries and nodes. The receiver must never interpret that text as markup.
 
-use compact::Sort;
 use diagnostics::alerts::{AlertKind, WebhookFormat, severity};
 use model::{Alert, Timestamp};
 use serde_json::{Value, json};
@@ -25,9 +24,7 @@ pub(crate) struct Message {
 /// Renders the message for a group of alerts.
 pub(crate) fn render(format: WebhookFormat, swarm: &str, group: &str, alerts: &[Alert]) -> Message {
     let mut changed: Vec<&Alert> = alerts.iter().filter(|alert| !alert.is_delivered).collect();
-    changed.sort_compact_by_key(|alert| {
-        (alert.resolved_at.is_some(), AlertKind::parse(&alert.key.kind), !alert.is_critical)
-    });
+    changed.sort_by_key(|alert| (alert.resolved_at.is_some(), AlertKind::parse(&alert.key.kind), !alert.is_critical));
     let fired = changed.iter().filter(|alert| alert.resolved_at.is_none()).count();
     let counts =
         [(fired, "firing"), (changed.len() - fired, "resolved"), (alerts.len() - changed.len(), "still firing")];

@@ -4,7 +4,6 @@ use crate::authority::{IssueError, serial, validity as validity_from};
 use crate::peer::{parse, validity};
 use crate::pem_file::{PemFile, normalize_markers};
 use crate::tls::{ClockTime, TlsError, provider};
-use compact::Sort;
 use rcgen::{CertificateParams, CustomExtension, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::crypto::CryptoProvider;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -105,7 +104,7 @@ impl WebServerConfigs {
         };
         let client_order = with(provider())?;
         let mut short_first = CryptoProvider::clone(&provider());
-        short_first.cipher_suites.sort_compact_by_key(|known| !AES_128.contains(&known.suite()));
+        short_first.cipher_suites.sort_by_key(|known| !AES_128.contains(&known.suite()));
         let mut aes_first = with(Arc::new(short_first))?;
         aes_first.ignore_client_order = true;
         Ok(WebServerConfigs { client_order: Arc::new(client_order), aes_first: Arc::new(aes_first) })

@@ -7,7 +7,6 @@
 use crate::client::DEFAULT_HOST;
 use crate::context::cannot_read;
 use crate::error::CliError;
-use compact::Sort;
 use provision::ssh::Destination;
 use seams::Disk;
 use serde_json::{Value, json};
@@ -122,7 +121,7 @@ impl Store {
                 names.extend(context["Name"].as_str().map(str::to_owned));
             }
         }
-        names.sort_compact();
+        names.sort();
         names
     }
 

@@ -2,7 +2,6 @@
 //! a new leader asks again.
 
 use crate::volume_operations::VolumeExecutor;
-use compact::{Collect, Sort};
 use features::existing_data::Findings;
 use features::host_paths::{learn, questions};
 use futures::future::join_all;
@@ -40,13 +39,13 @@ pub async fn run(store: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, executor: A
         asked_at.retain(|node, _| open.contains_key(node));
         let is_due = |node: &NodeId| asked_at.get(node).is_none_or(|at| at.elapsed() >= ASK_INTERVAL);
         let mut due = Vec::from_iter(open.into_iter().filter(|(node, _)| is_due(node)));
-        due.sort_compact_by_key(|(node, _)| asked_at.get(node).copied());
+        due.sort_by_key(|(node, _)| asked_at.get(node).copied());
         let mut calls = Vec::new();
         for (node, paths) in due.into_iter().take(NODES_MAX) {
             asked_at.insert(node.clone(), began);
             calls.push(ask(&*executor, node, paths));
         }
-        let findings = join_all(calls).await.into_iter().flatten().collect_map();
+        let findings = join_all(calls).await.into_iter().flatten().collect::<BTreeMap<_, _>>();
         record(&*store, &*clock, &findings).await;
         if is_idle {
             changes.next_non_task_change().await;

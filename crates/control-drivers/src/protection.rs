@@ -2,7 +2,6 @@
 //! the last messages are in memory, so a new leader tells every node again.
 
 use crate::volume_operations::VolumeExecutor;
-use compact::Sort;
 use features::protection::{forget_deleted, of_nodes};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -57,7 +56,7 @@ pub async fn run(store: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, executor: A
         let mut due = Vec::from_iter(lists.filter(|(id, protection)| {
             is_upgraded && sent.get(id).is_none_or(|last| last.protection != *protection || last.is_due())
         }));
-        due.sort_compact_by_key(|(id, protection)| {
+        due.sort_by_key(|(id, protection)| {
             let unchanged = sent.get(id).filter(|last| last.protection == *protection);
             (unchanged.map(|last| last.at), *protection == Protection::default())
         });

@@ -93,7 +93,7 @@ impl Driver {
             clock,
             settings,
             changes,
-            touched: compact::set([ReconcileKey::All]),
+            touched: BTreeSet::from([ReconcileKey::All]),
             due: VecDeque::new(),
             timers: BTreeMap::new(),
             timers_checked_at: Timestamp::default(),

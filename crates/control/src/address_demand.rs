@@ -4,8 +4,8 @@ use crate::allocator::address;
 use crate::allocator::endpoint::uses_vips;
 use crate::eligibility::{Eligibility, eligibility};
 use crate::setup_service::has_finished;
-use compact::Collect;
 use model::{Mode, Network, NetworkName, Service};
+use std::collections::BTreeSet;
 use store::{ObjectId, Snapshot};
 
 /// A network that cannot have an address for each of its services and tasks.
@@ -31,7 +31,7 @@ pub fn shortages<'a>(
     after: &Snapshot,
     services: impl Iterator<Item = &'a Service>,
 ) -> Vec<AddressShortage> {
-    let ids = services.flat_map(|service| service.spec.task.swarm_networks()).collect_set();
+    let ids = services.flat_map(|service| service.spec.task.swarm_networks()).collect::<BTreeSet<_>>();
     let shortage = |network: &Network| {
         let (needed, capacity) = (demand(after, network), capacity(network)?);
         let is_short = needed > capacity && needed > demand(before, network);

@@ -1,7 +1,6 @@
 //! Determines which images the nodes and the managers must keep.
 
 use crate::stack_record::STACK_RECORD_PREFIX;
-use compact::Collect;
 use model::{ArchiveLink, Digest, NodeId, PayloadId, RecordedImages, Task, TaskSpec, image_key};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,8 +40,7 @@ fn needed<'a>(
 ) -> BTreeSet<String> {
     let of_services = snapshot.services().flat_map(|service| service.specs()).map(|spec| &spec.task);
     let specs = of_services.chain(tasks.map(|task| &task.spec));
-    let mut keys: BTreeSet<String> =
-        specs.filter_map(|spec| spec.container()).map(|c| image_key(&c.image)).collect_set();
+    let mut keys: BTreeSet<String> = specs.filter_map(|spec| spec.container()).map(|c| image_key(&c.image)).collect();
     for config in snapshot.configs().filter(|config| config.spec.name.as_str().starts_with(STACK_RECORD_PREFIX)) {
         if let Some(payload) = snapshot.payload(&config.payload_id()) {
             keys.extend(recorded(RecordedImages::new(payload.data.expose())).iter().map(|image| image_key(image)));

@@ -91,7 +91,6 @@ pub use tls::certificate_use;
 pub use tls::wildcard;
 pub use volumes::anonymous_volumes;
 
-use compact::Collect;
 use model::{ServiceId, Timestamp};
 use store::Snapshot;
 
@@ -125,7 +124,7 @@ pub fn reconcile_with_bugs(
 ) -> Batch {
     let services: Vec<ServiceId> = services.into_iter().collect();
     if let Some(transaction) = allocator::ingress::grow(snapshot, &services, now) {
-        return Batch { transaction, wakes: services.into_iter().map(|id| (id, now)).collect_map() };
+        return Batch { transaction, wakes: services.into_iter().map(|id| (id, now)).collect() };
     }
     let mut planner = planning::plan::Planner::new(snapshot, now, budget, bugs);
     for id in services {

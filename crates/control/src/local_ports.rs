@@ -4,7 +4,6 @@
 //! local only from its first deployment on, and never becomes local again, because clients may use any node by then.
 
 use crate::volumes::recorded_mesh_ports;
-use compact::Collect;
 use model::{PortConfig, Service};
 use std::collections::BTreeSet;
 use store::Snapshot;
@@ -25,7 +24,7 @@ pub fn choose(before: &Snapshot, service: &Service, explicit: &[u16]) -> BTreeSe
     let new = service.spec.mesh_ports().filter(|port| !port.is_bound()).map(PortConfig::number);
     // A rollback can bring a port back that the spec no longer has.
     let earlier = service.progress.local_ports.iter().copied().filter(|number| !everywhere.contains(number));
-    let mut local = earlier.chain(new.filter(|number| !everywhere.contains(number))).collect_set();
+    let mut local = earlier.chain(new.filter(|number| !everywhere.contains(number))).collect::<BTreeSet<_>>();
     service.spec.mesh_ports().filter(|port| port.is_bound()).for_each(|port| _ = local.remove(&port.number()));
     local
 }

@@ -2,7 +2,6 @@
 
 use crate::volume_location::anonymous::anonymous_paths;
 use crate::volume_location::{Evidence, node_name, observe};
-use compact::{Collect, Sort};
 use model::{CopyOrigin, DataSource, NodeId, ServiceName, Task, Volume, VolumeCopy, VolumeName};
 use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
@@ -18,7 +17,7 @@ pub fn of_node(snapshot: &Snapshot, node: &NodeId) -> Vec<String> {
     let tasks = latest(snapshot.tasks_on_node(node).map(AsRef::as_ref));
     let recorded = snapshot.volumes().filter(|volume| volume.copies.iter().any(|copy| copy.node == *node));
     let mounted = tasks.iter().flat_map(|task| task.local_mounts()).map(|mount| mount.name);
-    let names: BTreeSet<VolumeName> = recorded.map(|volume| volume.id.clone()).chain(mounted).collect_set();
+    let names: BTreeSet<VolumeName> = recorded.map(|volume| volume.id.clone()).chain(mounted).collect();
     let (mut volumes, mut others) = (Places::new(), Places::new());
     for volume in names.iter().map(|name| observe(snapshot, name, Evidence::Started)) {
         if let Some(copy) = volume.copies.iter().find(|copy| copy.node == *node && !copy.services.is_empty()) {
@@ -65,7 +64,7 @@ pub fn of_own_tasks(tasks: &[Task]) -> Vec<String> {
 /// Returns the last task of each slot that has started.
 fn latest<'a>(tasks: impl Iterator<Item = &'a Task>) -> Vec<&'a Task> {
     let mut started: Vec<&Task> = tasks.filter(|task| task.has_started()).collect();
-    started.sort_compact_by_key(|task| std::cmp::Reverse(task.meta.created_at));
+    started.sort_by_key(|task| std::cmp::Reverse(task.meta.created_at));
     let mut slots = BTreeSet::new();
     started.retain(|task| slots.insert((task.service_id.clone(), task.slot)));
     started

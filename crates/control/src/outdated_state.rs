@@ -11,7 +11,6 @@ mod tests;
 use crate::alert_kind::one_line;
 use crate::history::{self, HistoryReport, NodeCondition, Verdict, YieldReason};
 use crate::volume_location::{Evidence, node_name, observe};
-use compact::{Collect, Sort};
 use model::{
     HistoryMark, NewerState, Node, NodeId, NodeState, ReplacedCopy, ServiceName, Staleness, Task, TaskCause, TaskId,
     TaskState, TaskStatus, TaskSummary, Timestamp, Volume, VolumeCopy, VolumeName, WriteLoss,
@@ -140,7 +139,7 @@ fn compare(state: &Snapshot, node: &NodeId, tasks: &[TaskSummary], newer: &mut N
         }
     }
     newer.used_at.retain(|_, at| *at != Timestamp(0));
-    let services = tasks.iter().filter(is_current).map(|task| &task.service).collect_set();
+    let services = tasks.iter().filter(is_current).map(|task| &task.service).collect::<BTreeSet<_>>();
     for task in state.tasks_on_node(node).filter(|task| task.is_active() && !services.contains(&task.service_name)) {
         let data = if task.has_local_volumes() { ", and its volumes here may be outdated" } else { "" };
         changes.insert(format!("service {} no longer runs here{data}; it will start again", task.service_name));
@@ -257,7 +256,7 @@ pub fn set_evidence(node: &Node, newer: Option<NewerState>, tx: &mut Transaction
 
 /// Ends the tasks that the state counts as running, although their node does not. Without a session, it sends no statuses.
 fn end_missing_tasks(state: &Snapshot, node: &NodeId, tasks: &[TaskSummary], tx: &mut Transaction) {
-    let live = tasks.iter().filter(|task| !task.has_ended).map(|task| &task.id).collect_set();
+    let live = tasks.iter().filter(|task| !task.has_ended).map(|task| &task.id).collect::<BTreeSet<_>>();
     let running = state.tasks_on_node(node).filter(|task| task.should_run() && task.status.state == TaskState::Running);
     for task in running.filter(|task| !live.contains(&task.id)) {
         let mut task = Task::clone(task);
@@ -303,7 +302,7 @@ pub fn resume(state: &Snapshot, tx: &mut Transaction) {
         witnesses(state).flat_map(|(node, newer)| newer.moved_volumes.iter().map(move |moved| (node, newer, moved)));
     let mut claims = Vec::from_iter(claims);
     // If a volume has moved several times, it ends on the node that has used it last.
-    claims.sort_compact_by_key(|(_, newer, (name, _))| newer.used_at.get(name).copied().unwrap_or(Timestamp(u64::MAX)));
+    claims.sort_by_key(|(_, newer, (name, _))| newer.used_at.get(name).copied().unwrap_or(Timestamp(u64::MAX)));
     for (node, newer, (name, service)) in claims {
         if !places.adopt(node, newer, name, service, tx.at) {
             places.report_loss(node, name, tx.at);

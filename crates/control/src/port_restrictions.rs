@@ -4,7 +4,6 @@
 //! the old restriction, but not its label, so that it still equals the user's file. A restriction that admits everyone,
 //! such as the address `0.0.0.0`, is the explicit way to open a port.
 
-use compact::Collect;
 use model::{PortConfig, Protocol, PublishMode, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// target whose number is gone.
 fn predecessors<'a>(old: &'a [PortConfig], new: &ServiceSpec) -> Vec<Option<&'a PortConfig>> {
     let key = |port: &PortConfig| (port.protocol, port.published_port == 0, port.number());
-    let (by_number, remaining): (_, BTreeSet<_>) =
-        (old.iter().map(|port| (key(port), port)).collect_map(), new.ports().iter().map(key).collect_set());
+    let (by_number, remaining): (_, BTreeSet<_>) = (
+        old.iter().map(|port| (key(port), port)).collect::<BTreeMap<_, _>>(),
+        new.ports().iter().map(key).collect::<BTreeSet<_>>(),
+    );
     let renumbered =
         old.iter().filter(|port| !remaining.contains(&key(port)) && (port.is_bound() || port.limits_sources()));
     let by_target: BTreeMap<(Protocol, u16), _> =
-        renumbered.map(|port| ((port.protocol, port.target_port), port)).collect_map();
+        renumbered.map(|port| ((port.protocol, port.target_port), port)).collect();
     new.ports()
         .iter()
         .map(|port| by_number.get(&key(port)).or_else(|| by_target.get(&(port.protocol, port.target_port))).copied())

@@ -1,9 +1,8 @@
 //! Compares the container ports that receive a service's traffic with those that its tasks have open.
 
 use crate::eligibility::is_down;
-use compact::Collect;
 use model::{Listeners, PortCheck, Protocol, Service, ServiceSpec, Task, TaskState};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
 
 /// A way in which traffic reaches a service. It identifies a container port across versions of the spec.
@@ -49,8 +48,9 @@ pub fn is_exposed(spec: &ServiceSpec) -> bool {
 /// Returns the container port of each entrance. `None` stands for [`Listeners::default_route_port`].
 pub fn entrances(spec: &ServiceSpec) -> BTreeMap<Entrance, Option<u16>> {
     let labels = spec.labels.iter().filter(|(label, _)| spec.has_traefik_routes && is_port_label(label));
-    let mut all =
-        labels.map(|(label, port)| (Entrance::Traefik(label.clone()), port.trim().parse().ok())).collect_map();
+    let mut all = labels
+        .map(|(label, port)| (Entrance::Traefik(label.clone()), port.trim().parse().ok()))
+        .collect::<BTreeMap<_, _>>();
     if spec.has_traefik_routes && all.is_empty() {
         all.insert(Entrance::Traefik(String::new()), http_port(spec));
     }
@@ -85,12 +85,12 @@ pub fn port_check(
     let was_served = |(entrance, port): &(Entrance, Option<u16>)| {
         selects(entrance) && [port].into_iter().chain(old.get(entrance)).any(|port| listeners.serves(*port))
     };
-    let used = old.values().filter_map(|port| port.or(listeners.default_route_port())).collect_set();
+    let used = old.values().filter_map(|port| port.or(listeners.default_route_port())).collect::<BTreeSet<_>>();
     // A task that opens the port from which an entrance has moved has not moved with it.
-    let left = moved_ports(old, listeners, new).into_values().collect_set();
-    let named = entrances(new).into_values().flatten().collect_set();
+    let left = moved_ports(old, listeners, new).into_values().collect::<BTreeSet<_>>();
+    let named = entrances(new).into_values().flatten().collect::<BTreeSet<_>>();
     PortCheck {
-        ports: entrances(new).into_iter().filter(was_served).map(|(_, port)| port).collect_set(),
+        ports: entrances(new).into_iter().filter(was_served).map(|(_, port)| port).collect(),
         other_ports: &(&listeners.ports - &used) | &(&named - &left),
         ..PortCheck::default()
     }
@@ -107,7 +107,7 @@ pub fn moved_ports(
         let (port, before) = (port?, old.get(&entrance)?.or(listeners.default_route_port())?);
         (listeners.lacks(port) && !listeners.lacks(before)).then_some((port, before))
     });
-    moved.collect_map()
+    moved.collect()
 }
 
 /// Returns those of the service's kept ports that are still needed: a task has the old port, and none has the new one.

@@ -1,7 +1,6 @@
 //! Decides the backup secret and the policies that `backup setup` stores.
 
 use crate::rejection::{ChangeError, no_cluster};
-use compact::Collect;
 use control::backup_settings::{Credentials, RecoveryFile, SwarmBackup, assignment};
 use control::change::secret::{self, SecretUpdate};
 use docker_api::{BackupSetupRequest, Failure, Secret};
@@ -70,7 +69,9 @@ pub fn values_of(Credentials { repository, state_key }: Credentials) -> Values {
         (CA_CERTIFICATE, repository.ca_certificate),
     ];
     let named = named.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
-    normalized(&named.chain(repository.environment).map(|(key, value)| (key, Secret(value))).collect_map())
+    normalized(
+        &named.chain(repository.environment).map(|(key, value)| (key, Secret(value))).collect::<BTreeMap<_, _>>(),
+    )
 }
 
 /// Returns the password or key in which two sets of values differ. A value that only one has is no difference.
@@ -85,7 +86,7 @@ fn normalized(values: &Values) -> Values {
         false => value.to_owned(),
     };
     let all = values.iter().map(|(key, value)| (key.clone(), Secret(clean(key, &value.0))));
-    all.filter(|(_, value)| !value.0.is_empty()).collect_map()
+    all.filter(|(_, value)| !value.0.is_empty()).collect()
 }
 
 /// Combines sets of values, of which a later one takes precedence. A session token belongs to one access key.

@@ -2,7 +2,6 @@
 //! unmodified clients and stack files. Unknown labels with this prefix are rejected, so that a typo cannot silently
 //! drop a setting.
 
-use compact::Sort;
 use control::backup_settings::ServiceBackup;
 use docker_api::{Failure, GoDuration, ram_in_bytes};
 use labels::{
@@ -189,7 +188,7 @@ fn own_routes(labels: &Labels<'_>, mode: &Mode) -> Result<Vec<NativeRoute>, Fail
             limits::ROUTES_MAX
         )));
     }
-    routes.sort_compact();
+    routes.sort();
     routes.dedup();
     Ok(routes)
 }
@@ -283,7 +282,7 @@ impl<'a> Labels<'a> {
         let Some(unknown) = self.all.keys().find(|name| labels::is_unknown(object, name)) else { return Ok(()) };
         let unknown: String = unknown.chars().take(64).collect();
         let mut known: Vec<&str> = labels::of(object).map(|label| label.name).collect();
-        known.sort_compact();
+        known.sort();
         Err(Failure::invalid(format_args!(
             "unknown {} label {unknown}: the supported labels that start with {PREFIX} are {}",
             self.kind,

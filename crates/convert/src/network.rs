@@ -3,7 +3,6 @@
 use super::{time, version};
 use crate::lookup;
 use crate::rejection::{ChangeError, name_taken};
-use compact::Collect;
 use control::change::Rejection;
 use docker_api::{
     Driver, Failure, Ipam, IpamConfig, IpamOptions, NetworkAttachment, NetworkAttachmentConfig, NetworkCreate,
@@ -43,7 +42,7 @@ pub fn predefined(name: &str) -> Option<docker_api::Network> {
         driver: (*driver).into(),
         enable_ipv4: true,
         ipam: Ipam { driver: "default".into(), ..Ipam::default() },
-        labels: Some(compact::map([(PREDEFINED_LABEL.into(), "true".into())])),
+        labels: Some(BTreeMap::from([(PREDEFINED_LABEL.into(), "true".into())])),
         ..docker_api::Network::default()
     })
 }
@@ -345,7 +344,7 @@ fn subnet_spec(sent: &IpamConfig) -> Result<SubnetSpec, Failure> {
     let others = sent.auxiliary_addresses.iter();
     let reserved = others.map(|(name, address)| Ok((name.clone(), read("auxiliary address", address)?)));
     let reserved: BTreeMap<String, Option<IpAddr>> = reserved.collect::<Result<_, Failure>>()?;
-    let reserved: BTreeMap<String, IpAddr> = reserved.into_iter().filter_map(|(n, a)| Some((n, a?))).collect_map();
+    let reserved: BTreeMap<String, IpAddr> = reserved.into_iter().filter_map(|(n, a)| Some((n, a?))).collect();
     // Docker accepts an address with host bits set and uses the subnet that contains it.
     let subnet = subnet.map(|s| s.trunc());
     let has_addresses = range.is_some() || gateway.is_some() || !reserved.is_empty();

@@ -4,7 +4,6 @@
 //! A client that knows only Docker sends the label back unchanged, whatever it does to the ports. It may also copy
 //! `Endpoint.Ports` into the spec, with their `HostIPs` and the numbers that the swarm chose.
 
-use compact::Collect;
 use control::change::allow_from::opened_port_warning;
 use docker_api::{Failure, HOST_IP_LABEL, PortConfig, ServiceSpec};
 use model::{Protocol, PublishMode, Service};
@@ -80,7 +79,9 @@ fn labeled_host_ips(spec: &ServiceSpec) -> Result<Vec<Vec<IpAddr>>, Failure> {
 pub(super) fn apply_host_ip_label(spec: &mut ServiceSpec) -> Result<(), Failure> {
     let labeled = labeled_host_ips(spec)?;
     for (port, labeled) in ports_mut(spec).zip(labeled) {
-        if !port.host_ips.is_empty() && port.host_ips.iter().collect_set() != labeled.iter().collect_set() {
+        if !port.host_ips.is_empty()
+            && port.host_ips.iter().collect::<BTreeSet<_>>() != labeled.iter().collect::<BTreeSet<_>>()
+        {
             return Err(Failure::invalid(format_args!(
                 "EndpointSpec: HostIPs is read-only, and differs from the service label {HOST_IP_LABEL} for target \
                  port {}: set the addresses in that label, or send the port without HostIPs (in Portainer, remove the \
@@ -105,7 +106,7 @@ pub fn reconcile_update(sent: &mut ServiceSpec, service: &Service, is_rollback: 
     }
     let Some(label) = service.spec.labels.get(HOST_IP_LABEL) else {
         // The ports of a Compose service stay bound without the label, and the client may have copied their addresses.
-        let bound = CurrentPorts::of(service).addresses.into_values().collect_set();
+        let bound = CurrentPorts::of(service).addresses.into_values().collect::<BTreeSet<_>>();
         return ports_mut(sent).filter(|port| bound.contains(&port.host_ips)).for_each(|port| port.host_ips.clear());
     };
     let parsed: Result<Vec<_>, _> = ports_mut(sent).map(|sent| port(sent.clone())).collect();
@@ -137,8 +138,7 @@ struct CurrentPorts<'a> {
 impl<'a> CurrentPorts<'a> {
     fn of(service: &'a Service) -> CurrentPorts<'a> {
         let allocated = service.spec.match_mesh_ports(&service.endpoint.ports);
-        let allocated: BTreeMap<_, _> =
-            allocated.filter_map(|(asked, got)| Some((key(asked), key(got?)))).collect_map();
+        let allocated: BTreeMap<_, _> = allocated.filter_map(|(asked, got)| Some((key(asked), key(got?)))).collect();
         let mut current = CurrentPorts { addresses: BTreeMap::new(), bound: Vec::new() };
         for port in service.spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports) {
             let keys = [key(port), allocated.get(&key(port)).copied().unwrap_or(key(port))];
@@ -151,9 +151,9 @@ impl<'a> CurrentPorts<'a> {
     /// Returns the addresses that each of the new ports keeps. Returns `None` if a port has `HostIPs` that it cannot
     /// have been copied with, or if an unbound port may be meant to replace a bound one.
     fn kept_addresses(&self, ports: &[model::PortConfig]) -> Option<Vec<Vec<IpAddr>>> {
-        let keys: BTreeSet<PortKey> = ports.iter().map(key).collect_set();
+        let keys: BTreeSet<PortKey> = ports.iter().map(key).collect();
         let removes_bound = self.bound.iter().any(|old| !old.iter().any(|key| keys.contains(key)));
-        let in_use: BTreeSet<&Vec<IpAddr>> = self.addresses.values().copied().collect_set();
+        let in_use: BTreeSet<&Vec<IpAddr>> = self.addresses.values().copied().collect();
         let kept = |port: &model::PortConfig| match self.addresses.get(&key(port)) {
             _ if !port.host_ips.is_empty() => in_use.contains(&port.host_ips).then(|| port.host_ips.clone()),
             Some(old) => Some(old.to_vec()),

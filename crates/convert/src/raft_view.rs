@@ -1,6 +1,5 @@
 //! The state of the Raft group that a node's JSON shows.
 
-use compact::Collect;
 use control::{ManagerHealth, RaftGroup};
 use model::NodeId;
 use std::collections::BTreeMap;
@@ -48,9 +47,9 @@ impl RaftView {
         let voters = || self.managers.iter().filter(|(_, m)| m.voter);
         let reachable = voters().filter(|(_, m)| m.reachability != Reachability::Unreachable);
         RaftGroup {
-            voters: voters().map(|(id, _)| id.clone()).collect_set(),
-            reachable: reachable.map(|(id, _)| id.clone()).collect_set(),
-            health: self.managers.iter().filter_map(|(id, m)| Some((id.clone(), m.health?))).collect_map(),
+            voters: voters().map(|(id, _)| id.clone()).collect(),
+            reachable: reachable.map(|(id, _)| id.clone()).collect(),
+            health: self.managers.iter().filter_map(|(id, m)| Some((id.clone(), m.health?))).collect(),
         }
     }
 }

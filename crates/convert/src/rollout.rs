@@ -1,7 +1,6 @@
 //! Reports the progress and the effects of a deployment.
 
 use crate::status::Reporter;
-use compact::Collect;
 use control::change::stop::services_of;
 use control::load::SharedLoad;
 use control::{routing, stack_record};
@@ -10,6 +9,7 @@ use diagnostics::why::explain_service;
 use docker_api::{DeploymentFailure, DeploymentProgress, KeptObject, ServiceRolloutProgress};
 use model::{KeptReason, RolloutFailure, RouteId, RouteRecord, Service, Timestamp};
 use rollouts::{Assessment, Assessor, Phase};
+use std::collections::BTreeSet;
 use store::Snapshot;
 
 /// Returns a value that changes whenever the stack's record, its set of services or one of their specs does. Any change
@@ -29,7 +29,7 @@ pub fn removed_routes(before: &Snapshot, after: &Snapshot, stack: &str) -> Vec<S
         let hosts = service.spec.has_traefik_routes.then(|| routing::hosts(&service.spec, policy));
         Vec::from_iter(native.chain(hosts.into_iter().flatten().map(|host| (host.to_string(), String::new()))))
     };
-    let mut removed = services_of(before, stack).flat_map(routes).collect_set();
+    let mut removed = services_of(before, stack).flat_map(routes).collect::<BTreeSet<_>>();
     for service in services_of(after, stack).chain(after.services().map(AsRef::as_ref)) {
         if removed.is_empty() {
             break;
@@ -113,7 +113,8 @@ pub fn progress(
     report.awaiting_promotion.retain(|_| is_active && !is_busy);
     if !is_active || !report.awaiting_promotion.is_empty() {
         report.services = Reporter::new(state, load, now).services(services_of(state, stack));
-        report.urls = Vec::from_iter(report.services.iter().flat_map(|service| service.urls.clone()).collect_set());
+        report.urls =
+            Vec::from_iter(report.services.iter().flat_map(|service| service.urls.clone()).collect::<BTreeSet<_>>());
     }
     Some(report)
 }

@@ -2,7 +2,6 @@
 
 use super::labels::list;
 use super::{time, version};
-use compact::Collect;
 use docker_api::{Driver, Failure, SecretOrConfig, SecretOrConfigSpec};
 use model::{
     ConfigReference, ConfigTarget, ContainerSpec, Data, DataSelection, Dependency, FileMode, FileTarget,
@@ -90,7 +89,7 @@ pub(super) fn apply_variable_label(labels: &BTreeMap<String, String>, task: &mut
             "a plugin cannot receive secrets: remove the service label {label}"
         )));
     };
-    let plain: BTreeSet<&str> = container.env.iter().filter_map(|line| line.split('=').next()).collect_set();
+    let plain: BTreeSet<&str> = container.env.iter().filter_map(|line| line.split('=').next()).collect();
     let mut seen = BTreeSet::new();
     for entry in list(text) {
         let invalid = |reason: &str| {

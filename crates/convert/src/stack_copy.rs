@@ -2,7 +2,6 @@
 
 use crate::time;
 use crate::volume::volume_backup;
-use compact::Collect;
 use docker_api::{GoDuration, StackCopyRequest};
 use features::stack_copies::{CopyRequest, expected_expiry};
 use model::{CopiedData, CopiedVolume, CopyPhase, StackCopy, VolumeName};
@@ -12,10 +11,10 @@ pub fn stack_copy_request(sent: StackCopyRequest) -> CopyRequest {
     CopyRequest {
         source: sent.data_from,
         ttl: sent.ttl.map(|ttl| ttl.to_std().unwrap_or_default()),
-        shared: sent.shared.into_iter().collect_set(),
+        shared: sent.shared.into_iter().collect(),
         runs_cron: sent.cron,
         allows_outside: sent.allows_outside,
-        images: sent.images.into_iter().collect_set(),
+        images: sent.images.into_iter().collect(),
         is_fresh: sent.fresh,
         has_lost_writes: sent.lost_writes,
     }

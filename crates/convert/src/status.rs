@@ -2,7 +2,6 @@
 
 use crate::secrets::certificate_scope;
 use crate::volume::{CopySizes, copies};
-use compact::{Collect, Sort};
 use control::load::SharedLoad;
 use control::traffic_ports::serving_tasks;
 use control::volume_location::node_name;
@@ -15,7 +14,7 @@ use docker_api::{MountReport, NodeReport, RouteCertificate, ServiceReport, Stack
 use model::{
     Availability, DataSource, Node, NodeState, PortConfig, Protocol, STACK_LABEL, Service, ServiceId, Timestamp,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use store::Snapshot;
@@ -63,7 +62,7 @@ pub fn report(
         state: node.status.state.as_str().to_owned(),
         availability: node.spec.availability.as_str().to_owned(),
     }));
-    nodes.sort_compact_by_key(|node| node.name.clone());
+    nodes.sort_by_key(|node| node.name.clone());
     let is_down = stacks.iter().flat_map(|stack| &stack.services).any(|service| service.is_down)
         || listed().any(|node| node.status.state == NodeState::Down && node.spec.availability != Availability::Drain);
     let volumes = stacks.iter().flat_map(|stack| &stack.volumes).map(|volume| volume.name.as_str());
@@ -76,7 +75,7 @@ pub fn report(
     risks.extend(protection::missing_webhook(state).filter(|_| services.iter().any(|s| !state.is_of_stack_copy(s))));
     let runs_proxy = |node: &&Arc<Node>| state.cluster().is_some_and(|cluster| cluster.spec.policy.is_route_node(node));
     let proxies = state.nodes().filter(runs_proxy);
-    let proxy_addresses = proxies.flat_map(|node| features::route_dns::public_addresses(node)).collect_set();
+    let proxy_addresses = proxies.flat_map(|node| features::route_dns::public_addresses(node)).collect::<BTreeSet<_>>();
     StatusReport {
         is_down,
         proxy_addresses: proxy_addresses.iter().map(ToString::to_string).collect(),
@@ -115,7 +114,8 @@ fn problems(
     now: Timestamp,
 ) -> Vec<String> {
     let services = || stacks.iter().flat_map(|stack| &stack.services);
-    let unhealthy = services().filter(|s| !s.problem.is_empty()).map(|s| (&s.name, &s.problem)).collect_map();
+    let unhealthy =
+        services().filter(|s| !s.problem.is_empty()).map(|s| (&s.name, &s.problem)).collect::<BTreeMap<_, _>>();
     let mut conditions = alerts::problems(state, inputs, AlertSettings::of(state).delay, now);
     conditions.retain(|condition| {
         let (kind, subject) = (AlertKind::parse(&condition.key.kind), &condition.key.subject);
@@ -147,13 +147,16 @@ impl<'a> Reporter<'a> {
 
     fn stack(&self, name: &str, services: &[&Service]) -> StackReport {
         let routes = services.iter().flat_map(|service| self.routes_of(service));
-        let certificates = routes.flat_map(|route| route.certificates.iter().cloned()).collect_map();
+        let certificates = routes.flat_map(|route| route.certificates.iter().cloned()).collect::<BTreeMap<_, _>>();
         let tasks =
             services.iter().flat_map(|service| self.state.tasks_of_service(&service.id)).filter(|t| t.should_run());
         let mounts =
             services.iter().flat_map(|service| service.local_mounts(1)).chain(tasks.flat_map(|t| t.local_mounts()));
-        let volumes =
-            mounts.map(|mount| mount.name).collect_set().into_iter().filter_map(|name| self.state.volume(&name));
+        let volumes = mounts
+            .map(|mount| mount.name)
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .filter_map(|name| self.state.volume(&name));
         let volumes = volumes.map(|volume| VolumeReport {
             name: volume.id.to_string(),
             backup_health: features::backup_health::of_volume(self.state, volume, self.now).as_str().to_owned(),
@@ -204,7 +207,7 @@ impl<'a> Reporter<'a> {
 
     /// Describes services, in the order of their names.
     pub(crate) fn services<'s>(&self, services: impl Iterator<Item = &'s Service>) -> Vec<ServiceReport> {
-        let by_name = services.map(|service| (&service.spec.name, service)).collect_map();
+        let by_name = services.map(|service| (&service.spec.name, service)).collect::<BTreeMap<_, _>>();
         by_name.into_values().map(|service| self.service(service)).collect()
     }
 

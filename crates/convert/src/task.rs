@@ -4,7 +4,6 @@ use super::network::{attachment, predefined_attachments};
 use super::placement::assigned_resources;
 use super::service_out::task_spec;
 use super::{time, version};
-use compact::Collect;
 use docker_api::{ContainerStatus, PortConfig, PortStatus, Task, TaskSpec, TaskStatus};
 use std::collections::BTreeMap;
 use store::Snapshot;
@@ -36,7 +35,7 @@ pub fn task(state: &Snapshot, t: &model::Task) -> Task {
 
 fn status(s: &model::TaskStatus, requested: &[model::PortConfig]) -> TaskStatus {
     let requested: BTreeMap<_, _> =
-        requested.iter().map(|p| ((p.protocol, p.target_port, p.published_port), &p.host_ips)).collect_map();
+        requested.iter().map(|p| ((p.protocol, p.target_port, p.published_port), &p.host_ips)).collect();
     let host_ips = |p: &model::PortStatus| {
         // The requested port is 0 if the port number was assigned automatically.
         let found = [p.published_port, 0].into_iter().find_map(|n| requested.get(&(p.protocol, p.target_port, n)));

@@ -11,7 +11,6 @@ mod with_data;
 use crate::body_size::check_body_size;
 use crate::rejection::{ChangeError, propose_failure};
 use crate::{lookup, registry_auth, secrets};
-use compact::Collect;
 use control::change::service::{AuthFrom, ServiceUpdate};
 use control::change::{displacement, image, network, secret, service};
 use docker_api::{
@@ -22,7 +21,7 @@ use features::stack_copies::{self, CopyError};
 use ipnet::IpNet;
 use model::{DependencyKind, Digest, Image, Meta, Network, STACK_LABEL, Service, Timestamp, Vni, image_key, limits};
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::{Check, Draft, Kind, Object, Snapshot, Transaction};
 
@@ -237,8 +236,8 @@ impl<'a> DryRun<'a> {
                 self.check("service", name, |run| run.apply(&service::remove(&id, run.now)));
             }
         }
-        let sent = services.iter().map(|spec| spec.name.clone()).collect_set();
-        let rolled_back = rolled_back_services.into_iter().collect_set();
+        let sent = services.iter().map(|spec| spec.name.clone()).collect::<BTreeSet<_>>();
+        let rolled_back = rolled_back_services.into_iter().collect::<BTreeSet<_>>();
         let restores = deployment.as_ref().is_some_and(|deployment| deployment.restores.is_some());
         let may_recreate = deployment.as_ref().is_some_and(|deployment| deployment.policy.follows_compose);
         for spec in services {
@@ -440,7 +439,7 @@ impl<'a> DryRun<'a> {
         let configs = container.configs.into_iter().map(|reference| (DependencyKind::Config, reference.config_name));
         for (kind, name) in secrets.chain(configs) {
             if self.store.snapshot().named(kind.into(), &name).is_none() {
-                let (labels, data) = (stack.iter().cloned().collect_map(), Data(b"-".to_vec()));
+                let (labels, data) = (stack.iter().cloned().collect::<BTreeMap<_, _>>(), Data(b"-".to_vec()));
                 self.put_dependency(kind, SecretOrConfigSpec { name, labels, data, ..SecretOrConfigSpec::default() })?;
             }
         }

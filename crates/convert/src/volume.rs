@@ -2,7 +2,6 @@
 //! volume. An operation is a job on volumes, such as a move, backup or restore.
 
 use super::time;
-use compact::{Collect, Sort};
 use control::backup_settings::{ServiceBackup, VOLUMES_LABEL, schedules_of};
 use docker_api::{
     BackupSummary, DrillSummary, FailedAttempt, PassedDrill, RemovedCopy, SwarmVolume, VolumeBackup, VolumeNode,
@@ -34,7 +33,7 @@ pub fn swarm_volume(
     let (unused, copies): (Vec<_>, Vec<_>) =
         copies(state, volume, sizes).into_iter().partition(|copy| copy.services.is_empty());
     let (originals, stale_copies) = unused.into_iter().partition(|copy| copy.foreign);
-    let names: BTreeSet<_> = volume.copies.iter().chain(&volume.separate).flat_map(|copy| &copy.services).collect_set();
+    let names: BTreeSet<_> = volume.copies.iter().chain(&volume.separate).flat_map(|copy| &copy.services).collect();
     let services: Vec<_> = names.into_iter().filter_map(|name| state.service_named(name)).collect();
     let (finished, unfinished): (Vec<_>, Vec<_>) = newest_first(state.operations_of(&volume.id))
         .into_iter()
@@ -95,7 +94,7 @@ fn directory(origin: &CopyOrigin) -> String {
 /// Sorts operations by their creation time, newest first.
 pub fn newest_first<'a>(operations: impl Iterator<Item = &'a Arc<VolumeOperation>>) -> Vec<&'a Arc<VolumeOperation>> {
     let mut operations: Vec<_> = operations.collect();
-    operations.sort_compact_by_key(|operation| Reverse((operation.meta.created_at, operation.meta.version)));
+    operations.sort_by_key(|operation| Reverse((operation.meta.created_at, operation.meta.version)));
     operations
 }
 

@@ -6,7 +6,6 @@ use crate::context::Context;
 use crate::error::CommandError;
 use crate::platform::{self, Nodes, is_same, parse};
 use crate::resolve;
-use compact::Sort;
 use docker_api::{Service, ServiceSpec};
 use dockerfile::{BUILD_PLATFORM, context_for, final_platform, may_refer_to};
 use images::familiar_name;
@@ -49,7 +48,7 @@ impl PlannedImage {
     /// Returns the platforms to build. The builder's own comes last, so that its build keeps the image's name there.
     pub fn build_order(&self, is_emulated: impl Fn(&str) -> bool) -> Vec<String> {
         let mut platforms = self.all_platforms();
-        platforms.sort_compact_by_key(|platform| !is_emulated(platform));
+        platforms.sort_by_key(|platform| !is_emulated(platform));
         platforms
     }
 
@@ -139,14 +138,13 @@ async fn choose_platforms(
         if is_listed {
             plan.platforms.clone_from(&plan.build.platforms);
             // An image has one variant for each architecture. The lowest runs on all its nodes.
-            plan.platforms.sort_compact();
+            plan.platforms.sort();
             plan.platforms.dedup_by(|later, earlier| parse(later) == parse(earlier));
         } else {
             plan.platforms = if suitable.is_empty() { of_nodes.clone() } else { suitable };
         }
         // The platforms of the nodes come first.
-        plan.platforms
-            .sort_compact_by_key(|own| of_nodes.iter().position(|other| is_same(own, other)).unwrap_or(usize::MAX));
+        plan.platforms.sort_by_key(|own| of_nodes.iter().position(|other| is_same(own, other)).unwrap_or(usize::MAX));
         let parsed: Vec<Platform> = plan.platforms.iter().map(|platform| parse(platform)).collect();
         check_runnable(stack, nodes, &plan.name, &parsed)?;
         let in_use = deployed_platforms(&existing, &plan.name, &users);

@@ -5,7 +5,6 @@ use crate::error::CommandError;
 use crate::resolve::RegistryTimeouts;
 use crate::version::NewVersion;
 use async_trait::async_trait;
-use compact::Collect;
 use docker_api::client::ClientError;
 use docker_api::{
     CommitResponse, DryRunReport, Hazard, ImageLookup, ResolvedImage, SecretOrConfig, SecretOrConfigSpec, Service,
@@ -122,7 +121,7 @@ impl ChangeSet<'_> {
 
     /// Returns the final specs of the services that are created or updated, by name.
     pub(crate) fn changed_services(&self) -> BTreeMap<&str, &ServiceSpec> {
-        self.changes.services.iter().skip(self.port_releases).map(|spec| (spec.name.as_str(), spec)).collect_map()
+        self.changes.services.iter().skip(self.port_releases).map(|spec| (spec.name.as_str(), spec)).collect()
     }
 
     /// Returns the secrets and configs, each with its kind and with the existing object if there is one.

@@ -13,7 +13,6 @@ use crate::compat;
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::grant::hidden_object_advice;
-use compact::Sort;
 use docker_api::client::{ClientError, escape, filters_query};
 use docker_api::{GoDuration, Service, StackCopy, StackCopyRequest, StackCopyStart, Swarm};
 use stack::{FileSource, LoadOptions, LoadedProject, STACK_LABEL, Source, Stack};
@@ -184,7 +183,7 @@ impl CopyDeployment {
         }
         let before = existing.clone().unwrap_or_default();
         let mut shared = [before.shared, flags.shared.clone()].concat();
-        shared.sort_compact();
+        shared.sort();
         shared.dedup();
         let request = StackCopyRequest {
             data_from: flags.data_from.clone().unwrap_or(before.data_from),

@@ -33,7 +33,6 @@ use crate::version::names;
 use crate::volume_order::volumes;
 use crate::{plan, ports, references, secrets};
 use async_trait::async_trait;
-use compact::Collect;
 use docker_api::client::ClientError;
 use docker_api::{
     CommitResponse, DryRunReport, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, Service,
@@ -202,7 +201,7 @@ fn new_objects<'s>(
 ) -> NewObjects<'s> {
     let files =
         files.iter().filter(|(.., existing)| existing.is_none()).map(|(kind, file, _)| (*kind, file.name.as_str()));
-    networks.iter().map(|network| ("network", network.name.as_str())).chain(files).collect_set()
+    networks.iter().map(|network| ("network", network.name.as_str())).chain(files).collect()
 }
 
 // === impl ResolvedService ===
@@ -330,7 +329,7 @@ impl<'a> Deployment<'a> {
     /// Reads the stack's services, and selects those to remove.
     async fn read_services(&mut self, stack: &Stack) -> Result<(), CommandError> {
         let existing = self.ctx.lookup().services(self.stack).await?;
-        self.existing = existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect_map();
+        self.existing = existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect();
         let named = names(stack.services.iter().map(|service| &service.spec));
         let left = self
             .existing
@@ -342,7 +341,7 @@ impl<'a> Deployment<'a> {
         if let Some(number) = self.restores {
             self.to_remove = self.check_rollback(number).await?;
         } else if self.options.prune {
-            self.to_remove = left.iter().cloned().collect_set();
+            self.to_remove = left.iter().cloned().collect();
         } else if !left.is_empty() {
             self.ctx.warn(&format!(
                 "Note: these services are no longer in the Compose file and were kept (use --prune to remove them): {}",
@@ -586,7 +585,7 @@ impl<'a> Deployment<'a> {
             |mount: &Mount| existing.get(&mount.source).is_some_and(|was| was.iter().any(|was| *was != driver(mount)));
         let desired = stack.services.iter().flat_map(|service| volumes(&service.spec));
         let changed = desired.filter(|mount| is_own(mount) && was_other(mount)).map(|mount| &mount.source);
-        for name in changed.collect_set() {
+        for name in changed.collect::<BTreeSet<_>>() {
             self.ctx.warn(&format!(
                 "Note: volume {name} differs from the Compose file and is not updated on nodes where it exists: \
                  rename it, or back up its data and remove it from those nodes. Once the change is deployed, this \

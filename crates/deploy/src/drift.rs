@@ -5,7 +5,6 @@ use super::compare::is_equivalent;
 use super::record::{DeployedSpecs, DeploymentRecord, RecordedVersion};
 use crate::context::Context;
 use crate::error::CommandError;
-use compact::Collect;
 use docker_api::{GoTime, Service, ServiceSpec};
 use model::ImageReference;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +24,7 @@ impl LiveStack {
         let mut live = LiveStack { specs: BTreeMap::new(), networks: BTreeMap::new() };
         if services.values().any(|service| !service.spec.task_template.networks.is_empty()) {
             let networks = ctx.lookup().swarm_networks().await?;
-            live.networks = networks.into_iter().map(|network| (network.id, network.name)).collect_map();
+            live.networks = networks.into_iter().map(|network| (network.id, network.name)).collect();
         }
         for (name, service) in services {
             live.specs.insert(name.clone(), (live.without_ids(&service.spec), service.created_at));
@@ -85,7 +84,7 @@ impl LiveStack {
             let ignores_replicas = !matches!(specs, [Some(now), Some(before)] if now.mode != before.mode);
             !specs.into_iter().any(|spec| self.matches(name, spec, ignores_replicas))
         };
-        now.keys().chain(before.keys()).copied().filter(is_changed).collect_set()
+        now.keys().chain(before.keys()).copied().filter(is_changed).collect()
     }
 
     /// Returns the state that a new deployment replaces: the recorded one, corrected by the services as they are now.

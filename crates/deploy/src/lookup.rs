@@ -4,7 +4,6 @@ mod by_request;
 mod in_state;
 
 use async_trait::async_trait;
-use compact::Collect;
 use docker_api::client::{ClientError, Transport, decode, filters_query};
 use docker_api::{
     AccessGrant, HostPaths, HostPathsRequest, Network, SecretOrConfig, Service, ServiceSpec, StackState, Task,
@@ -112,5 +111,5 @@ fn without_one_offs(mut services: Vec<Service>) -> Vec<Service> {
 }
 
 fn ids_by_name(objects: &[SecretOrConfig]) -> BTreeMap<String, String> {
-    objects.iter().map(|object| (object.spec.name.clone(), object.id.clone())).collect_map()
+    objects.iter().map(|object| (object.spec.name.clone(), object.id.clone())).collect()
 }

@@ -2,7 +2,6 @@
 
 use crate::context::Context;
 use crate::error::CommandError;
-use compact::Sort;
 use docker_api::ServiceSpec;
 use model::{Availability, EngineDescription, Node, NodeDescription, NodeStatus, Placement, Platform};
 use std::collections::BTreeMap;
@@ -46,7 +45,7 @@ fn count_platforms<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> BTreeMap<St
 fn by_frequency<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
     let mut counts = Vec::from_iter(count_platforms(nodes));
     counts.dedup_by_key(|(platform, _)| parse(platform));
-    counts.sort_compact_by_key(|(_, nodes)| std::cmp::Reverse(*nodes));
+    counts.sort_by_key(|(_, nodes)| std::cmp::Reverse(*nodes));
     counts.into_iter().map(|(platform, _)| platform).collect()
 }
 
@@ -134,7 +133,7 @@ impl Nodes {
         if is_guess {
             platforms = self.platforms();
         }
-        platforms.sort_compact_by_key(|platform| !is_deployed(&parse(platform)));
+        platforms.sort_by_key(|platform| !is_deployed(&parse(platform)));
         if is_guess {
             platforms.truncate(1);
         }

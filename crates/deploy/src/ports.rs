@@ -1,7 +1,6 @@
 //! Handles published ports that move from one service of a stack to another.
 
 use crate::lookup::dependencies;
-use compact::Collect;
 use docker_api::{PortConfig, Service, ServiceSpec};
 use stack::DEPENDS_ON_LABEL;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Returns the order in which to apply services, as indexes into `desired`. A service that releases a port comes before
 /// the one that takes it, as far as `depends_on` allows. Otherwise the order is unchanged.
 pub(super) fn order(desired: &[ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<usize> {
-    let positions: BTreeMap<&str, usize> = desired.iter().map(|spec| spec.name.as_str()).zip(0..).collect_map();
+    let positions: BTreeMap<&str, usize> = desired.iter().map(|spec| spec.name.as_str()).zip(0..).collect();
     let holders = PortHolders::of(desired.iter().filter_map(|spec| existing.get(&spec.name)));
     // A topological sort. `waits[i][0]` counts the dependencies that service `i` still waits for. `waits[i][1]` counts
     // the services that still hold a port that `i` needs. `unblocks[i]` lists the services that wait for `i`, each with
@@ -27,7 +26,7 @@ pub(super) fn order(desired: &[ServiceSpec], existing: &BTreeMap<String, Service
     // Unblocked services come first, then those that wait only for a port, then those that wait for a dependency. A
     // blocked service is picked only if there is a cycle.
     let rank = |waits: [usize; 2], at: usize| (waits[0] > 0, waits != [0, 0], at);
-    let mut left: BTreeSet<_> = waits.iter().enumerate().map(|(at, waits)| rank(*waits, at)).collect_set();
+    let mut left: BTreeSet<_> = waits.iter().enumerate().map(|(at, waits)| rank(*waits, at)).collect();
     let mut ordered = Vec::new();
     while let Some((.., next)) = left.pop_first() {
         ordered.push(next);
@@ -56,7 +55,7 @@ impl<'a> PortHolders<'a> {
     /// Returns the other services that hold a port which `spec` needs.
     pub(super) fn in_conflict_with(&self, spec: &ServiceSpec) -> Vec<&'a Service> {
         let sharing = ports(spec).filter_map(|port| self.0.get(&port.published_port)).flatten();
-        let by_name: BTreeMap<&String, &Service> = sharing.map(|service| (&service.spec.name, *service)).collect_map();
+        let by_name: BTreeMap<&String, &Service> = sharing.map(|service| (&service.spec.name, *service)).collect();
         by_name.into_values().filter(|other| other.spec.name != spec.name && has_conflict(spec, &other.spec)).collect()
     }
 }
@@ -120,7 +119,9 @@ struct PortSet(BTreeSet<(u32, String, bool)>);
 impl PortSet {
     fn of<'a>(ports: impl Iterator<Item = &'a PortConfig>) -> PortSet {
         PortSet(
-            ports.map(|port| (port.published_port, port.protocol.clone(), port.publish_mode == "host")).collect_set(),
+            ports
+                .map(|port| (port.published_port, port.protocol.clone(), port.publish_mode == "host"))
+                .collect::<BTreeSet<_>>(),
         )
     }
 

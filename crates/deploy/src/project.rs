@@ -7,7 +7,6 @@ use crate::error::CommandError;
 use crate::session::StackSession;
 use crate::validate::validate_offline;
 use crate::variables::ProjectVariables;
-use compact::Collect;
 use stack::{BuildMode, Diagnostic, Dialect, FileSource, LoadOptions, LoadedProject, ProjectDirectory, Source, Stack};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -158,9 +157,9 @@ impl Project {
         };
         let volume = |own: &stack::Entry| text(own, "name").unwrap_or_else(|| format!("{stack}_{}", own.key));
         Ok(Definitions {
-            services: entries("services").map(service).collect_set(),
-            files: files("secrets").chain(files("configs")).collect_set(),
-            volumes: entries("volumes").map(volume).collect_set(),
+            services: entries("services").map(service).collect(),
+            files: files("secrets").chain(files("configs")).collect(),
+            volumes: entries("volumes").map(volume).collect(),
         })
     }
 

@@ -8,7 +8,6 @@
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::lookup::Verdicts;
-use compact::Collect;
 use docker_api::{Data, GoTime, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, ServiceSpec};
 use model::limits::STACK_VERSIONS_MAX as MAX_VERSIONS;
 use serde::{Deserialize, Serialize};
@@ -191,8 +190,7 @@ pub fn newly_recorded(name: &str, data: &[u8], old: Option<&[u8]>) -> Option<con
     for RecordedVersion { specs, .. } in &versions {
         let added: Vec<&ServiceSpec> =
             specs.services.iter().filter(|&spec| services.insert(&spec.name, spec)).collect();
-        let used: BTreeSet<&String> =
-            added.iter().flat_map(|s| &s.task_template.networks).map(|n| &n.target).collect_set();
+        let used: BTreeSet<&String> = added.iter().flat_map(|s| &s.task_template.networks).map(|n| &n.target).collect();
         for network in &specs.networks {
             if networks.insert(&network.name, network) {
                 new.networks.push(network.clone());
@@ -246,7 +244,7 @@ fn encode(versions: &[RecordedVersion]) -> Option<(Vec<u8>, usize)> {
 impl DeployedSpecs {
     /// Returns the services by name.
     pub fn by_name(&self) -> BTreeMap<&str, &ServiceSpec> {
-        self.services.iter().map(|spec| (spec.name.as_str(), spec)).collect_map()
+        self.services.iter().map(|spec| (spec.name.as_str(), spec)).collect()
     }
 }
 
@@ -391,7 +389,7 @@ impl DeploymentRecord {
         if encoded.as_ref().is_none_or(|(_, count)| *count < self.versions.len().min(2)) {
             warn(&format!("the specs of the last two deployments together exceed {} KiB", MAX_RECORD_BYTES >> 10));
         }
-        let ((data, count), labels) = (encoded?, compact::map([(STACK_LABEL.to_owned(), stack.to_owned())]));
+        let ((data, count), labels) = (encoded?, BTreeMap::from([(STACK_LABEL.to_owned(), stack.to_owned())]));
         Some((SecretOrConfigSpec { name, labels, data: Data(data), ..SecretOrConfigSpec::default() }, count))
     }
 

@@ -8,7 +8,6 @@ pub use volumes::{Scope, StackVolumes};
 use crate::context::{Context, list_in_stack};
 use crate::error::CommandError;
 use crate::lookup::is_alive;
-use compact::{Collect, Sort};
 use docker_api::client::{ClientError, decode, escape, filters_query, without_rpc_prefix};
 use docker_api::{
     CommitResponse, Network, Node, SecretOrConfig, Service, StackChanges, StackCopy, StackVolume, Task, ValidationError,
@@ -61,7 +60,7 @@ pub async fn plan<'a>(
 /// Returns the objects of all stacks. The services come first, because one may use an object of another stack.
 pub fn objects<'a>(removals: &'a [Removal<'_>]) -> Vec<&'a StackObject> {
     let mut objects: Vec<&StackObject> = removals.iter().flat_map(|removal| &removal.objects).collect();
-    objects.sort_compact_by_key(|object| object.kind != "service");
+    objects.sort_by_key(|object| object.kind != "service");
     objects
 }
 
@@ -91,7 +90,7 @@ async fn find<'a>(ctx: &dyn Context, stack: &'a str, scope: Option<&Scope>) -> R
     }
     let mut add = |kind, name, id| removal.objects.push(StackObject { kind, name, id });
     let mut services: Vec<Service> = list_in_stack(ctx, "/services", stack).await?;
-    services.sort_compact_by(|one, other| one.spec.name.cmp(&other.spec.name));
+    services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
     services.into_iter().for_each(|service| add("service", service.spec.name, service.id));
     for kind in ["secret", "config"] {
         let found: Vec<SecretOrConfig> = list_in_stack(ctx, &format!("/{kind}s"), stack).await?;
@@ -150,8 +149,7 @@ pub async fn wait_for_tasks(
         }
         let nodes: Vec<Node> = ctx.client().get("/nodes", &[]).await?;
         let down = nodes.iter().filter(|node| node.status.state == "down");
-        let down: BTreeMap<&String, &str> =
-            down.map(|node| (&node.id, node.description.hostname.as_str())).collect_map();
+        let down: BTreeMap<&String, &str> = down.map(|node| (&node.id, node.description.hostname.as_str())).collect();
         let hosts: Option<BTreeSet<&str>> = tasks.iter().map(|task| down.get(&task.node_id).copied()).collect();
         if let Some(hosts) = hosts {
             ctx.warn(&format!(

@@ -1,6 +1,5 @@
 //! Merges the reports of dry runs, and formats them as text.
 
-use compact::Sort;
 use docker_api::{
     DryRunNode, DryRunPendingTask, DryRunReport, DryRunReportStep, DryRunService, GoDuration, PlanEnd, VolumeMovePlan,
 };
@@ -28,7 +27,7 @@ pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
             merged.steps.push(step);
         }
     }
-    merged.steps.sort_compact_by_key(|step| step.at_ms);
+    merged.steps.sort_by_key(|step| step.at_ms);
     for service in other.services {
         match merged.services.iter_mut().find(|known| known.service == service.service) {
             Some(known) if (known.dip_lasts, known.dip_ms) < (service.dip_lasts, service.dip_ms) => *known = service,

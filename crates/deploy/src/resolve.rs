@@ -1,7 +1,6 @@
 //! Pins an image to its digest, so that all nodes run the same image even if its tag is moved.
 
 use crate::context::Context;
-use compact::Collect;
 use docker_api::client::ClientError;
 use docker_api::{ContainerSpec, ImageLookupRequest, Platform, PushedImage, ResolvedImage, ServiceSpec};
 use logins::{is_login, registry_of};
@@ -158,7 +157,7 @@ async fn is_pushed(ctx: &dyn Context, image: &str) -> bool {
 /// Returns the tags of the images that were pushed to the swarm.
 pub(crate) async fn pushed_tags(ctx: &dyn Context) -> Result<BTreeSet<String>, ClientError> {
     match ctx.client().get::<Vec<PushedImage>>("/swarmlite/images", &[("copies", "0".to_owned())]).await {
-        Ok(pushed) => Ok(pushed.into_iter().flat_map(|image| image.tags).collect_set()),
+        Ok(pushed) => Ok(pushed.into_iter().flat_map(|image| image.tags).collect::<BTreeSet<_>>()),
         // Docker has no pushed images, and a proxy in front of it may deny the path.
         Err(ClientError::Daemon { status: 403 | 404, .. }) => Ok(BTreeSet::new()),
         Err(error) => Err(error),

@@ -3,7 +3,6 @@
 
 use crate::error::CommandError;
 use crate::project::find_service;
-use compact::Collect;
 use stack::{Stack, StackService, pre_start_owner};
 use std::collections::BTreeSet;
 
@@ -35,13 +34,13 @@ pub fn dependencies(stack: &Stack, names: &BTreeSet<String>) -> BTreeSet<String>
 /// Keeps these services with their `pre_start` steps, and the objects that they use. Returns the names of the others.
 pub fn retain(stack: &mut Stack, names: &BTreeSet<String>) -> BTreeSet<String> {
     let is_other = |own: &mut StackService| !names.contains(pre_start_owner(&own.spec).unwrap_or(&own.spec.name));
-    let others = stack.services.extract_if(.., is_other).map(|own| own.spec.name).collect_set();
+    let others = stack.services.extract_if(.., is_other).map(|own| own.spec.name).collect::<BTreeSet<_>>();
     let tasks = || stack.services.iter().map(|service| &service.spec.task_template);
     let containers = || tasks().flat_map(|task| &task.container_spec);
-    let secrets = containers().flat_map(|own| &own.secrets).map(|own| &own.secret_name).collect_set();
-    let configs = containers().flat_map(|own| &own.configs).map(|own| &own.config_name).collect_set();
-    let volumes = containers().flat_map(|own| &own.mounts).map(|own| &own.source).collect_set();
-    let networks = tasks().flat_map(|task| &task.networks).map(|own| &own.target).collect_set();
+    let secrets = containers().flat_map(|own| &own.secrets).map(|own| &own.secret_name).collect::<BTreeSet<_>>();
+    let configs = containers().flat_map(|own| &own.configs).map(|own| &own.config_name).collect::<BTreeSet<_>>();
+    let volumes = containers().flat_map(|own| &own.mounts).map(|own| &own.source).collect::<BTreeSet<_>>();
+    let networks = tasks().flat_map(|task| &task.networks).map(|own| &own.target).collect::<BTreeSet<_>>();
     stack.secrets.retain(|secret| secrets.contains(&secret.name));
     stack.secret_commands.retain(|name, _| secrets.contains(name));
     stack.configs.retain(|config| configs.contains(&config.name));

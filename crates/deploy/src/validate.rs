@@ -2,7 +2,6 @@
 
 use crate::context::Context;
 use crate::error::CommandError;
-use compact::Collect;
 use convert::validate::{fits_in_request, offline};
 use docker_api::client::{ClientError, decode, without_rpc_prefix};
 use docker_api::{Data, Hazard, SecretOrConfigSpec, StackChanges, ValidateResponse, ValidationError};
@@ -111,7 +110,7 @@ async fn request_validation(
 
 /// Returns `changes` with each service as the files define it, without the ids and digests that came from the daemon.
 pub(super) fn as_written(stack: &Stack, changes: &StackChanges) -> StackChanges {
-    let changed: BTreeSet<&String> = changes.services.iter().map(|spec| &spec.name).collect_set();
+    let changed: BTreeSet<&String> = changes.services.iter().map(|spec| &spec.name).collect();
     let services = stack.services.iter().map(|service| &service.spec).filter(|spec| changed.contains(&spec.name));
     StackChanges { services: services.cloned().collect(), ..changes.clone() }
 }
@@ -139,7 +138,11 @@ pub(super) fn built_images(stack: &Stack) -> Vec<String> {
     let built = stack.services.iter().filter(|service| service.build.is_some());
     let containers = built.filter_map(|service| service.spec.task_template.container_spec.as_ref());
     let names = containers.map(|container| ImageReference::new(&container.image).without_digest().to_owned());
-    names.chain(stack.archives.values().map(|archive| archive.image.clone())).collect_set().into_iter().collect()
+    names
+        .chain(stack.archives.values().map(|archive| archive.image.clone()))
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect()
 }
 
 /// Returns a secret or config whose data is valid both in a file and in a variable. It keeps the label that a

@@ -7,7 +7,6 @@
 mod tests;
 
 use crate::record::Inputs;
-use compact::Collect;
 use docker_api::{Hazard, ServiceSpec};
 use stack::{Dialect, Entry, FileSource, LoadOptions, Node, Source, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -169,7 +168,7 @@ fn changes_ports(loss: &Loss<'_>, actual: &Node, trial: &Node) -> bool {
 
 fn labels_of(service: &Node) -> BTreeMap<&str, String> {
     let labels = entries(service.get("deploy").and_then(|deploy| deploy.get("labels")));
-    labels.iter().map(|label| (label.key.as_str(), label.node.value.text().unwrap_or_default())).collect_map()
+    labels.iter().map(|label| (label.key.as_str(), label.node.value.text().unwrap_or_default())).collect()
 }
 
 /// Returns true if the label can give a service what the hazard takes away.
@@ -185,7 +184,7 @@ fn provides(label: &str, hazard: &Hazard) -> bool {
 /// Returns the parts of a label that can be lost separately.
 fn parts<'a>(label: &str, value: Option<&'a String>) -> BTreeSet<&'a str> {
     let parts = value.into_iter().flat_map(|value| value.split(move |c| c == ',' && label == labels::ROUTE));
-    parts.map(str::trim).filter(|part| !part.is_empty()).collect_set()
+    parts.map(str::trim).filter(|part| !part.is_empty()).collect()
 }
 
 /// Returns true if a label for the loss depends on the variable, unless its default is what the service has already.

@@ -3,7 +3,6 @@
 use crate::context::Context;
 use crate::drift::LiveStack;
 use crate::record::{DeployedSpecs, DeploymentRecord, RecordedVersion, VersionKind, VersionStamp};
-use compact::Collect;
 use docker_api::ServiceSpec;
 use model::DeploymentPolicy;
 use std::collections::BTreeSet;
@@ -21,7 +20,7 @@ pub(crate) struct NewVersion {
 }
 
 pub(crate) fn names<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> BTreeSet<String> {
-    specs.into_iter().map(|spec| spec.name.clone()).collect_set()
+    specs.into_iter().map(|spec| spec.name.clone()).collect()
 }
 
 impl NewVersion {

@@ -4,7 +4,6 @@
 //! that `backup` mounts the volumes of both `app` and `db`. If `app` and `db` were created first, their volumes could
 //! end up on two different nodes, and `backup` could never run.
 
-use compact::Sort;
 use docker_api::{Mount, Service, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,13 +28,13 @@ pub(super) fn order(order: Vec<usize>, desired: &[ServiceSpec], existing: &BTree
     for at in &new {
         volumes(spec(*at)).for_each(|mount| users.entry(&mount.source).or_default().push(*at));
     }
-    new.sort_compact_by_key(|at| {
+    new.sort_by_key(|at| {
         std::cmp::Reverse(spec(*at).task_template.placement.as_ref().map_or(0, |placement| placement.constraints.len()))
     });
     let mut ranks: Vec<(usize, usize)> = (0..order.len()).map(|at| (at, 0)).collect();
     let mut seen = BTreeSet::new();
     for first in new {
-        let (mut group, mut next) = (Vec::new(), compact::set([first]));
+        let (mut group, mut next) = (Vec::new(), BTreeSet::from([first]));
         while let Some(at) = next.pop_first() {
             if seen.insert(at) {
                 group.push(at);
@@ -47,7 +46,7 @@ pub(super) fn order(order: Vec<usize>, desired: &[ServiceSpec], existing: &BTree
         }
     }
     let mut ranked: Vec<_> = ranks.into_iter().zip(order.iter().copied()).collect();
-    ranked.sort_compact();
+    ranked.sort();
     ranked.into_iter().map(|(_, index)| index).collect()
 }
 

@@ -1,6 +1,5 @@
 //! Reports failed ACME certificate orders and renewals in `info`, `service why` and the metrics.
 
-use compact::Sort;
 use control::plural::pluralize;
 use control::wildcard::order_for;
 use model::{CertificateOrder, Cluster, Timestamp};
@@ -15,7 +14,7 @@ pub fn failing(snapshot: &Snapshot) -> Vec<(&str, &CertificateOrder)> {
     let orders = snapshot.cluster().into_iter().flat_map(|cluster| &cluster.acme.orders);
     let mut failing: Vec<_> =
         orders.filter(|(_, order)| !order.error.is_empty()).map(|(host, order)| (host.as_str(), order)).collect();
-    failing.sort_compact_by_key(|(_, order)| (order.expires_at.is_none(), order.expires_at));
+    failing.sort_by_key(|(_, order)| (order.expires_at.is_none(), order.expires_at));
     failing
 }
 

@@ -1,7 +1,6 @@
 //! The status of DNS failover, which `route ls`, the dashboard, the alerts and `doctor` share.
 
 use crate::why::format::{format_duration, join_list};
-use compact::Collect;
 use control::volume_location::node_name;
 use features::route_dns::{NodeDnsState, PUBLIC_ADDR_LABEL, node_states, public_addresses};
 use model::{Cluster, FaultEffect, Node, NodeId, NodeState, ProxyFault, PublishedName, Timestamp, is_private_address};
@@ -104,7 +103,7 @@ pub fn status(snapshot: &Snapshot, now: Timestamp) -> Option<DnsStatus> {
         }
         names.insert(name.clone(), records);
     }
-    let private = candidates.keys().copied().filter(|address| is_private_address(*address)).collect_set();
+    let private = candidates.keys().copied().filter(|address| is_private_address(*address)).collect::<BTreeSet<_>>();
     let private = owned_by(&private, &candidates).map(|listed| {
         format!(
             "DNS failover publishes private addresses, which visitors on the internet cannot reach: {listed}; set \

@@ -8,7 +8,6 @@ use crate::needs::{self, Assignment, AssignmentId, NodeAssignments, needs_resend
 use crate::networks::{NetworkDelta, NetworkMembership, NetworkVersion};
 use crate::notifier::Removals;
 use crate::{ASSIGNMENT_BYTES, DispatcherBugs, MAX_PAYLOAD_IDS};
-use compact::Collect;
 use model::{EncryptionStage, NetworkId, NodeId, Timestamp};
 use rpc::proto::dispatcher::assignments_message::Kind;
 use rpc::proto::dispatcher::{AssignmentsMessage, AssignmentsRequest, NetworkChange, Position};
@@ -91,10 +90,10 @@ impl Assignments {
                     NetworkVersion { index: network.index, digest: network.digest, is_from_this_manager: false };
                 Some((network.network_id.parse().ok()?, known))
             });
-            known.collect_map()
+            known.collect::<BTreeMap<_, _>>()
         });
-        let request =
-            have.map(|position| AgentState::Reported(position, data.map(AssignmentId::Payload).collect_set()));
+        let request = have
+            .map(|position| AgentState::Reported(position, data.map(AssignmentId::Payload).collect::<BTreeSet<_>>()));
         Assignments { node, agent_state: request, networks, encryption: Default::default(), injected_bugs }
     }
 

@@ -13,7 +13,6 @@
 //! tracked per agent, because there are too many. A swarm of 1,000 nodes may need 100,000 records. This module builds
 //! the records and decides which networks each node needs. The `networks` module tracks the changes.
 
-use compact::Collect;
 use control::rehearsal;
 use control::routing::is_users_file;
 use model::{
@@ -58,7 +57,7 @@ pub(crate) fn required_assignments(snapshot: &Snapshot, node: &NodeId) -> NodeAs
     let users_files = secrets.into_iter().flatten().filter(is_users_file).filter_map(|object| object.dependency());
     let payloads = payloads.chain(users_files.map(|secret| secret.payload_id()));
     let payloads = payloads.filter_map(|id| snapshot.payload(&id)).cloned().map(Assignment::Payload);
-    payloads.chain(tasks.iter().cloned().map(Assignment::Task)).map(|a| (a.id(), a)).collect_map()
+    payloads.chain(tasks.iter().cloned().map(Assignment::Task)).map(|a| (a.id(), a)).collect()
 }
 
 /// Returns the secrets that hold TLS certificates for routes, if the node serves routes.
@@ -85,7 +84,7 @@ pub(crate) fn required_networks(
     everywhere: &BTreeSet<NetworkId>,
 ) -> BTreeSet<NetworkId> {
     let tasks = snapshot.tasks_on_node(node).filter(|t| !t.status.state.is_terminal());
-    tasks.flat_map(|t| &t.attachments).map(|a| &a.network).chain(everywhere).cloned().collect_set()
+    tasks.flat_map(|t| &t.attachments).map(|a| &a.network).chain(everywhere).cloned().collect()
 }
 
 /// Returns whether every node joins this network, which is true of the ingress network and attachable networks.

@@ -13,7 +13,6 @@ use crate::needs::{
     attachment_record, endpoint_record, is_on_all_nodes, keys_record, node_record, reachable_data_path, service_record,
 };
 use bytes::Bytes;
-use compact::Collect;
 use model::{EncryptionStage, Network, NetworkId, Node, NodeId, TemplateContext};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -135,8 +134,7 @@ impl NetworkMembership {
     pub(crate) fn resync(&mut self, snapshot: &Snapshot) {
         self.refresh_special_networks(snapshot);
         self.encryption = control::encryption::stage(snapshot);
-        let ids: BTreeSet<NetworkId> =
-            self.by_id.keys().chain(snapshot.networks().map(|n| &n.id)).cloned().collect_set();
+        let ids: BTreeSet<NetworkId> = self.by_id.keys().chain(snapshot.networks().map(|n| &n.id)).cloned().collect();
         ids.iter().for_each(|id| self.rebuild(id, snapshot.index(), snapshot));
     }
 
@@ -152,7 +150,7 @@ impl NetworkMembership {
 
     fn refresh_special_networks(&mut self, snapshot: &Snapshot) {
         self.ingress = snapshot.networks().find(|n| n.spec.ingress).map(|n| n.id.clone());
-        self.on_all_nodes = snapshot.networks().filter(|n| is_on_all_nodes(n)).map(|n| n.id.clone()).collect_set();
+        self.on_all_nodes = snapshot.networks().filter(|n| is_on_all_nodes(n)).map(|n| n.id.clone()).collect();
     }
 
     /// Returns the changes that an agent with the `known` version lacks, or `None` if there are none. If the agent is
@@ -180,7 +178,7 @@ impl NetworkMembership {
         match changed {
             None => put.extend(members.records.iter().map(|(id, record)| (id.clone(), record.bytes.clone()))),
             Some(ids) => {
-                for id in ids.collect_set() {
+                for id in ids.collect::<BTreeSet<_>>() {
                     match members.records.get(id) {
                         Some(record) => put.push((id.clone(), record.bytes.clone())),
                         None => removed.push(id.clone()),

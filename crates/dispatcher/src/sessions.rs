@@ -2,7 +2,6 @@
 //! disconnects have not yet been reported to the leader.
 
 use crate::{MAX_REGISTRATIONS, REGISTRATION_WINDOW};
-use compact::Collect;
 use model::{IdentityClaim, NodeDescription, NodeId};
 use rpc::proto::cluster::{Instance, SessionReport};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -233,7 +232,7 @@ impl Sessions {
     /// needs. Those descriptions are sent again.
     pub(crate) fn acknowledge(&mut self, batch: &SessionReportBatch, needs_description: &[String]) {
         let Some(at) = batch.at else { return };
-        let needs_description: BTreeSet<&String> = needs_description.iter().collect_set();
+        let needs_description: BTreeSet<&String> = needs_description.iter().collect();
         for report in &batch.reports {
             if report.closed || report.aborted {
                 if self.disconnects.get(report.node_id.as_str()).is_some_and(|(_, ended_at, _)| *ended_at <= at) {

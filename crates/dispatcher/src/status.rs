@@ -2,7 +2,6 @@
 //! I/O.
 
 use crate::last_lines::LastLinesQuota;
-use compact::Collect;
 use model::{NodeId, Task, TaskId, TaskState, TaskStatus, Timestamp, limits};
 use rpc::proto::cluster::TaskStatusReport;
 use rpc::proto::dispatcher::TaskStatusUpdate;
@@ -62,7 +61,7 @@ impl ReportedStatus {
                 sanitize(&mut sanitized);
                 sanitized == *path && name.is_anonymous()
             });
-            container.anonymous_names = names.take(limits::INHERITED_VOLUMES_MAX).collect_map();
+            container.anonymous_names = names.take(limits::INHERITED_VOLUMES_MAX).collect();
             container.non_local_volumes.truncate(limits::STATUS_NON_LOCAL_VOLUMES_MAX);
             container.non_local_volumes.iter_mut().for_each(sanitize);
             container.last_lines = container.last_lines.sanitized();

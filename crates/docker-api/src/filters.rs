@@ -1,7 +1,6 @@
 //! The `filters` query parameter: `{"name":{"web":true}}`, or in its old form `{"name":["web"]}`.
 
 use crate::Failure;
-use compact::Collect;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,11 +35,11 @@ impl Filters {
         let read: Option<BTreeMap<String, Values>> =
             serde_json::from_str(text).map_err(|_| Failure::bad_request("invalid filter"))?;
         let values = |v| match v {
-            Values::Map(m) => m.into_keys().collect_set(),
-            Values::List(l) => l.into_iter().collect_set(),
+            Values::Map(m) => m.into_keys().collect::<BTreeSet<_>>(),
+            Values::List(l) => l.into_iter().collect::<BTreeSet<_>>(),
             Values::Null(()) => BTreeSet::new(),
         };
-        Ok(Filters(read.unwrap_or_default().into_iter().map(|(k, v)| (k, values(v))).collect_map()))
+        Ok(Filters(read.unwrap_or_default().into_iter().map(|(k, v)| (k, values(v))).collect::<BTreeMap<_, _>>()))
     }
 
     /// Serializes the filters in the form that servers accept since API 1.22.
@@ -103,7 +102,7 @@ impl Filters {
 
 impl From<Filters> for BTreeMap<String, BTreeMap<String, bool>> {
     fn from(f: Filters) -> Self {
-        f.0.into_iter().map(|(k, v)| (k, v.into_iter().map(|v| (v, true)).collect_map())).collect_map()
+        f.0.into_iter().map(|(k, v)| (k, v.into_iter().map(|v| (v, true)).collect::<BTreeMap<_, _>>())).collect()
     }
 }
 

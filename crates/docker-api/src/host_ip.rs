@@ -4,7 +4,6 @@
 //! port, the entry names the target port instead: `ADDRESS::TARGET[/PROTOCOL]`. Ports can be ranges.
 
 use crate::{PortConfig, ServiceSpec};
-use compact::{Collect, Sort};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -110,7 +109,7 @@ fn apply_entry(entry: &str, addresses: &mut BTreeMap<PortKey, Vec<IpAddr>>) -> R
 }
 
 fn normalize(addresses: &mut Vec<IpAddr>) {
-    addresses.sort_compact();
+    addresses.sort();
     addresses.dedup();
     // A wildcard (`0.0.0.0` or `::`) covers all addresses of its IP family. Drop the specific addresses of that family,
     // because an engine cannot bind them in addition to the wildcard.
@@ -148,7 +147,7 @@ impl ServiceSpec {
     pub fn load_host_ips(&mut self) -> Result<(), InvalidHostIp> {
         let Some(label) = self.labels.remove(HOST_IP_LABEL) else { return Ok(()) };
         let ports = self.endpoint_spec.as_mut().map_or(&mut [][..], |endpoint| &mut endpoint.ports);
-        let mut addresses = ports.iter().map(|port| (PortKey::of(port), Vec::new())).collect_map();
+        let mut addresses = ports.iter().map(|port| (PortKey::of(port), Vec::new())).collect::<BTreeMap<_, _>>();
         let entries: Vec<&str> = label.split(',').map(str::trim).filter(|entry| !entry.is_empty()).collect();
         let failure =
             entries.iter().enumerate().find_map(|(at, entry)| Some((at, apply_entry(entry, &mut addresses).err()?)));

@@ -1,8 +1,8 @@
 //! Describes the containers of a Compose project, with which a takeover is compared.
 
 use crate::{Engine, EngineError, ForeignSummary, ImageState};
-use compact::Collect;
 use model::{ComposeMember, ForeignContainer, ForeignImage, ImageReference, NetworkNeighbor};
+use std::collections::BTreeSet;
 
 /// The networks that every engine has. Their containers do not find each other by name.
 const PREDEFINED_NETWORKS: [&str; 3] = ["bridge", "host", "none"];
@@ -74,7 +74,7 @@ pub(crate) async fn neighbors(
     containers: &[ForeignContainer],
     running: &[ForeignSummary],
 ) -> Result<Vec<NetworkNeighbor>, EngineError> {
-    let mut networks = containers.iter().flat_map(|container| &container.networks).collect_set();
+    let mut networks = containers.iter().flat_map(|container| &container.networks).collect::<BTreeSet<_>>();
     networks.retain(|name| !PREDEFINED_NETWORKS.contains(&name.as_str()));
     let mut all = Vec::new();
     for other in running.iter().map(|found| &found.container).filter(|other| !is_of(other, project)) {
@@ -84,7 +84,7 @@ pub(crate) async fn neighbors(
     if !all.is_empty() {
         let of_swarm =
             engine.networks().await?.into_iter().filter(|own| own.labels.contains_key(labels::CONTAINER_NODE));
-        let of_swarm = of_swarm.map(|own| own.name).collect_set();
+        let of_swarm = of_swarm.map(|own| own.name).collect::<BTreeSet<_>>();
         all.retain(|neighbor| !of_swarm.contains(&neighbor.network));
     }
     Ok(all)

@@ -1,7 +1,6 @@
 //! Finds the data that a host has, and the foreign containers that write to it.
 
 use crate::{Engine, EngineError, ForeignSummary, NewContainer, VolumePlace, check_volume_name, compose_project};
-use compact::Collect;
 use futures::future::join;
 use futures::{StreamExt as _, stream};
 use model::{
@@ -56,8 +55,8 @@ pub async fn find(
             places.extend(engine.volume_place(&name).await?.map(|place| (name, place)));
         }
     }
-    let requested: BTreeSet<String> = query.paths.iter().filter(|path| is_path(path)).cloned().collect_set();
-    let listed = &requested | &mounted().filter(|source| is_path(source)).cloned().collect_set();
+    let requested: BTreeSet<String> = query.paths.iter().filter(|path| is_path(path)).cloned().collect();
+    let listed = &requested | &mounted().filter(|source| is_path(source)).cloned().collect::<BTreeSet<_>>();
     let (mut paths, mut sources) = (listed.clone(), listed.clone());
     paths.extend(places.iter().filter_map(|(_, place)| place.directory.clone()));
     sources.extend(places.iter().map(|(name, _)| name.to_string()));
@@ -76,11 +75,11 @@ pub async fn find(
     });
     let is_unanswered =
         |path: &String| requested.contains(path) && examined.get(path).is_some_and(|at| at.is_unanswered);
-    let unanswered = requested.iter().filter(|path| is_unanswered(path)).cloned().collect_set();
+    let unanswered = requested.iter().filter(|path| is_unanswered(path)).cloned().collect::<BTreeSet<_>>();
     // A container's path that does not answer counts as data.
     let paths = examined.iter().filter(|(path, _)| listed.contains(*path) && !is_unanswered(path));
     let paths = paths.map(|(path, found)| (path.clone(), FoundData { writers: writers(path), ..found.clone() }));
-    let (volumes, paths) = (volumes.collect_map(), paths.collect_map());
+    let (volumes, paths) = (volumes.collect::<BTreeMap<_, _>>(), paths.collect::<BTreeMap<_, _>>());
     Ok(DataFindings { volumes, paths, unanswered, containers, similar, neighbors })
 }
 
@@ -124,7 +123,7 @@ impl Locations {
         let names: Vec<String> = paths.iter().filter(|source| !is_path(source)).cloned().collect();
         let found = stream::iter(names).map(|name| volume_directory(engine, name));
         let found = found.buffer_unordered(MAX_CONCURRENT_INSPECTIONS).take_until(tokio::time::sleep(PLACES_TIMEOUT));
-        let volumes: BTreeMap<String, String> = found.collect::<Vec<_>>().await.into_iter().flatten().collect_map();
+        let volumes: BTreeMap<String, String> = found.collect::<Vec<_>>().await.into_iter().flatten().collect();
         paths.extend(volumes.values().cloned());
         paths.extend(containers.iter().filter_map(|c| Some(c.container.compose.as_ref()?.directory.clone())));
         paths.retain(|source| is_path(source));

@@ -121,7 +121,7 @@ pub trait Host {
 /// Returns the options with which the `local` volume driver binds a directory. The bind is not recursive, because its
 /// unmount would propagate to the host's own mounts below the directory.
 pub fn bind_options(directory: &str) -> BTreeMap<String, String> {
-    compact::map([("type", "none"), ("o", "bind"), ("device", directory)].map(|(k, v)| (k.to_owned(), v.to_owned())))
+    BTreeMap::from([("type", "none"), ("o", "bind"), ("device", directory)].map(|(k, v)| (k.to_owned(), v.to_owned())))
 }
 
 // === impl VolumePlace ===

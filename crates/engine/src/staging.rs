@@ -8,7 +8,6 @@
 pub use crate::volumes::FreeSpace;
 use crate::volumes::VolumeUser;
 use crate::volumes::{VolumeDirectory, VolumeSize, VolumeWork, Volumes};
-use compact::Collect;
 use model::{StagingVolume, VolumeFailure, VolumeName};
 use std::collections::BTreeMap;
 
@@ -83,13 +82,13 @@ pub async fn stage(
 /// Returns the labels of a volume that has other data for `volume`, which is to have `labels`.
 pub fn staging_labels(volume: &VolumeName, labels: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let labels = labels.iter().map(|(key, value)| (format!("{VOLUME_LABEL_PREFIX}{key}"), value.clone()));
-    labels.chain([(STAGING_LABEL.to_owned(), volume.to_string())]).collect_map()
+    labels.chain([(STAGING_LABEL.to_owned(), volume.to_string())]).collect()
 }
 
 /// Reverses [`staging_labels`]. Returns `None` for the labels of another kind of volume.
 pub fn staged_for(labels: &BTreeMap<String, String>) -> Option<(VolumeName, BTreeMap<String, String>)> {
     let own = labels.iter().filter_map(|(k, v)| Some((k.strip_prefix(VOLUME_LABEL_PREFIX)?.into(), v.clone())));
-    Some((labels.get(STAGING_LABEL)?.parse().ok()?, own.collect_map()))
+    Some((labels.get(STAGING_LABEL)?.parse().ok()?, own.collect::<BTreeMap<_, _>>()))
 }
 
 /// Checks that the disk has room for the data that remains to be copied: `required` minus `staged`, plus a margin.

@@ -4,7 +4,6 @@
 //! `api::access::audit` creates and stores the entries.
 
 use crate::access::stack_of;
-use compact::Collect;
 use model::{
     Cluster, ContainerSpec, CopyPhase, DataSelection, EndpointSpec, Grant, Node, Service, ServiceSpec, StackCopy,
     TaskSpec, are_same_ports,
@@ -128,7 +127,7 @@ fn changed<const N: usize>(parts: [(&str, bool); N]) -> impl Iterator<Item = Str
 
 /// Returns the keys that were added, changed or removed.
 fn changed_keys<'a, T: PartialEq>(old: &'a BTreeMap<String, T>, new: &'a BTreeMap<String, T>) -> BTreeSet<&'a String> {
-    old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).collect_set()
+    old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).collect()
 }
 
 fn changed_labels<'a>(
@@ -334,7 +333,7 @@ fn grant_change(old: Option<&Grant>, new: &Grant) -> String {
 }
 
 fn grant_items(grant: &Grant) -> BTreeSet<String> {
-    let mut all: BTreeSet<String> = changed([("logs", grant.logs), ("exec", grant.exec)]).collect_set();
+    let mut all: BTreeSet<String> = changed([("logs", grant.logs), ("exec", grant.exec)]).collect();
     for (kind, patterns) in &grant.names {
         all.extend(patterns.iter().map(|pattern| format!("{} {pattern}", kind.as_str())));
     }

@@ -1,6 +1,5 @@
 //! Selects the pushed images that are backed up together with the swarm's state.
 
-use compact::Collect;
 use model::{Digest, Image, STACK_LABEL, Service};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ pub fn select(snapshot: &Snapshot) -> Vec<&Arc<Image>> {
         stack.zip(snapshot.cluster()).is_some_and(|(stack, cluster)| cluster.stack_copies.contains_key(stack))
     };
     let specs = snapshot.services().filter(|service| !is_copy(service)).flat_map(|service| service.specs());
-    let ids: BTreeSet<Digest> = specs.flat_map(|spec| control::pushed_images(snapshot, &spec.task)).collect_set();
+    let ids: BTreeSet<Digest> = specs.flat_map(|spec| control::pushed_images(snapshot, &spec.task)).collect();
     ids.iter().filter_map(|id| snapshot.image(id)).collect()
 }
 

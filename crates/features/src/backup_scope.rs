@@ -1,7 +1,6 @@
 //! Lists the places to which services write data, and decides which of them backups include.
 
 use crate::backup_health;
-use compact::Collect;
 use control::backup_settings::{ServiceBackup, SwarmBackup, schedule_of};
 use control::volume_location::anonymous::anonymous_paths;
 use control::volume_location::{is_tmpfs_volume, names_of_path, path_nodes};
@@ -68,7 +67,7 @@ fn written_by(snapshot: &Snapshot, service: &Service) -> BTreeMap<DataSource, Op
     let tasks: Vec<&Task> =
         snapshot.tasks_of_service(&service.id).filter(|task| task.should_run()).map(AsRef::as_ref).collect();
     let mut all = BTreeMap::new();
-    let slots = tasks.iter().map(|task| task.slot).chain(tasks.is_empty().then_some(1)).collect_set();
+    let slots = tasks.iter().map(|task| task.slot).chain(tasks.is_empty().then_some(1)).collect::<BTreeSet<_>>();
     for mount in slots.into_iter().flat_map(|slot| service.local_mounts(slot)).filter(|mount| !mount.read_only) {
         let has_one_copy = mount.is_pinned_in(service) || share_pinned_copy(snapshot, &mount.name, &tasks);
         let limit = (!has_one_copy).then_some(Omission::Unpinned);
@@ -139,7 +138,7 @@ pub fn host_paths<'a>(
         let (stack, path) = name.stack_and_path().unwrap_or_default();
         names_of_path(stack, path).skip(1).all(|parent| all.get(&parent) != Some(*node))
     };
-    all.iter().filter(is_outermost).map(|(name, node)| (name.clone(), node.clone())).collect_map()
+    all.iter().filter(is_outermost).map(|(name, node)| (name.clone(), node.clone())).collect()
 }
 
 /// Like [`host_paths`], if the swarm's policy includes them.

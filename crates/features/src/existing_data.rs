@@ -13,7 +13,6 @@ pub use decision::ChangeQuestion;
 
 use crate::access::Denial;
 use crate::data_gate::Consent;
-use compact::Collect;
 use control::change::stop::services_of;
 use control::volumes::has_had_data;
 use model::{DataFindings, DataQuery, Grant, Node, NodeId, STACK_LABEL, Service, ServiceName, Volume, VolumeName};
@@ -116,7 +115,8 @@ impl<'a> Search<'a> {
     /// Returns the question for the nodes.
     pub fn query(&self) -> DataQuery {
         let project = self.stack().filter(|_| self.grant.is_none()).map(str::to_owned);
-        let similar_projects = self.before.nodes().flat_map(|node| self.similar_projects(node)).cloned().collect_set();
+        let similar_projects =
+            self.before.nodes().flat_map(|node| self.similar_projects(node)).cloned().collect::<BTreeSet<_>>();
         let mut query = DataQuery { project, similar_projects, ..DataQuery::default() };
         for own in &self.services {
             query.volumes.extend(own.volumes.iter().map(|volume| volume.name.clone()));

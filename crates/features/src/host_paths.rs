@@ -8,7 +8,6 @@
 #[cfg(test)]
 mod tests;
 
-use compact::Collect;
 use control::volume_location::known_presence;
 use model::{DataFindings, FoundData, Node, NodeId, NodeState, PathContent, PathPresence, Service, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,8 +29,8 @@ pub fn questions(snapshot: &Snapshot) -> BTreeMap<NodeId, BTreeSet<String>> {
         }
     }
     all.into_iter()
-        .map(|(node, paths)| (node.clone(), paths.into_iter().map(str::to_owned).collect_set()))
-        .collect_map()
+        .map(|(node, paths)| (node.clone(), paths.into_iter().map(str::to_owned).collect::<BTreeSet<_>>()))
+        .collect()
 }
 
 /// Returns the service with the further nodes that have its paths, or `None` if the answers name none.
@@ -69,7 +68,7 @@ pub fn learn(snapshot: &Snapshot, service: &Service, findings: &BTreeMap<NodeId,
 fn watched<'a>(snapshot: &'a Snapshot, service: &'a Service) -> Vec<(&'a str, Option<&'a PathPresence>)> {
     let spec = &service.spec.task;
     let paths = spec.bind_sources().filter(|_| !service.spec.mode.is_global() && service.progress.one_off.is_none());
-    let paths = paths.collect_set();
+    let paths = paths.collect::<BTreeSet<_>>();
     let watch = |path: &'a str| {
         let known = known_presence(snapshot, service, spec, path).map(AsRef::as_ref);
         // A directory for sockets, such as `/run/php`, can be created again on any node.

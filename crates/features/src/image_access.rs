@@ -1,7 +1,6 @@
 //! Decides which pushed images a worker may download.
 
 use crate::volume_operations::arriving_specs;
-use compact::Collect;
 use model::{Digest, NodeId, TaskState};
 use std::collections::BTreeSet;
 use store::Snapshot;
@@ -13,7 +12,7 @@ pub fn downloadable_images(snapshot: &Snapshot, node: &NodeId) -> BTreeSet<Diges
         snapshot.tasks_on_node(node).filter(|task| task.is_active() && task.status.state >= TaskState::Assigned);
     let operations = snapshot.volume_operations().filter(|op| op.is_in_progress() && op.target.as_ref() == Some(node));
     let specs = tasks.map(|task| task.spec.clone()).chain(operations.flat_map(|op| arriving_specs(snapshot, op)));
-    specs.flat_map(|spec| Vec::from_iter(control::pushed_images(snapshot, &spec))).collect_set()
+    specs.flat_map(|spec| Vec::from_iter(control::pushed_images(snapshot, &spec))).collect()
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@
 //! renews a lease, reads the exit code from the task, and removes the job. `control::orchestrator::one_off` removes the
 //! job of a client that has disappeared.
 
-use compact::Collect;
 use control::autoscale::can_sleep;
 use control::change::{Rejection, service};
 use control::inactivity::Inactivity;
@@ -17,7 +16,7 @@ use model::{
     RestartPolicy, STACK_LABEL, Service, ServiceId, ServiceName, ServiceSpec, TaskSpec, TemplateValue, Timestamp,
     limits,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::{Change, Object, Snapshot, Transaction};
 
@@ -124,8 +123,7 @@ pub fn create(
         is_overdue: false,
         task: OneOffTask { shares_volumes, follows_data: home.is_some(), forbids_default_command },
     }));
-    job.progress.data.kept_volumes =
-        source.kept_volumes().map(|(path, name)| (path.clone(), name.clone())).collect_map();
+    job.progress.data.kept_volumes = source.kept_volumes().map(|(path, name)| (path.clone(), name.clone())).collect();
     // A pull for the command would move the node's tag, and so give the service another image.
     job.progress.start_rules =
         source.progress.start_rules.as_deref().filter(|rules| rules.prefers_local_image).map(|rules| {
@@ -199,7 +197,7 @@ fn written_sources(service: &Service) -> impl Iterator<Item = String> {
 
 /// Returns true if a command has data of the service to itself, and so keeps the service from starting.
 pub fn has_data_of(state: &Snapshot, service: &Service) -> bool {
-    let written = written_sources(service).collect_set();
+    let written = written_sources(service).collect::<BTreeSet<_>>();
     let jobs = state.services().filter(|job| job.progress.one_off.as_ref().is_some_and(|job| !job.task.shares_volumes));
     let has_ended = |job: &Service| state.tasks_of_service(&job.id).any(|task| task.status.state.is_terminal());
     jobs.filter(|job| !has_ended(job))
@@ -210,8 +208,8 @@ pub fn has_data_of(state: &Snapshot, service: &Service) -> bool {
 /// Describes the service's anonymous volumes that are not kept, for which the command gets new ones.
 fn describe_anonymous_volumes(state: &Snapshot, source: &Service, spec: &TaskSpec) -> Vec<String> {
     let of_tasks = state.tasks_of_service(&source.id).flat_map(|task| task.anonymous_volumes());
-    let paths =
-        &of_tasks.map(|(path, _)| path).collect_set() - &source.kept_volumes().map(|(path, _)| path).collect_set();
+    let paths = &of_tasks.map(|(path, _)| path).collect::<BTreeSet<_>>()
+        - &source.kept_volumes().map(|(path, _)| path).collect::<BTreeSet<_>>();
     let describe = |path| {
         format!(
             "{path} has none of the service's data, because each container has its own anonymous volume there; to \
@@ -244,7 +242,7 @@ fn has_own_task(state: &Snapshot, service: &Service) -> bool {
 
 /// Returns true if a task of any service may write to data that this one writes to.
 fn has_other_writer(state: &Snapshot, source: &Service) -> bool {
-    let own = written_sources(source).collect_set();
+    let own = written_sources(source).collect::<BTreeSet<_>>();
     let mut writers = state.services().filter(|service| may_write(state, service));
     !own.is_empty() && writers.any(|service| written_sources(service).any(|data| own.contains(&data)))
 }

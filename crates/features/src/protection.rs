@@ -5,7 +5,6 @@
 //! `agent::takeover` keeps Compose from starting a second instance of a service.
 
 use crate::volume_operations::remove;
-use compact::Sort;
 use model::{CopyOrigin, NodeId, Protection, Timestamp, Volume, VolumeName, limits};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,7 +15,7 @@ pub fn of_nodes(snapshot: &Snapshot) -> BTreeMap<NodeId, Protection> {
     let mut all: BTreeMap<NodeId, Protection> = BTreeMap::new();
     // Beyond the limit, the volumes that were removed from their services longest ago are left out.
     let mut volumes = Vec::from_iter(snapshot.volumes());
-    volumes.sort_compact_by_key(|volume| {
+    volumes.sort_by_key(|volume| {
         (snapshot.services_referencing(&ObjectId::from(&volume.id)).next().is_none(), Reverse(volume.meta.version))
     });
     for (node, name) in volumes.into_iter().flat_map(|volume| engine_volumes(volume)) {

@@ -6,7 +6,6 @@ use crate::counters::SharedCounters;
 use crate::frame::{Fragment, NONCE_BYTES, unix_ms};
 use crate::peer_addresses::PeerAddresses;
 use crate::replay::SKEW_MS_MAX;
-use compact::Collect;
 use model::NodeId;
 use parking_lot::Mutex;
 use seams::{DatagramSocket, Env, RandExt as _};
@@ -143,7 +142,7 @@ impl FastHeartbeat {
             .iter()
             .filter(|(_, heartbeat)| is_unresponsive(heartbeat))
             .map(|(node, _)| node.clone())
-            .collect_set();
+            .collect::<BTreeSet<_>>();
         drop(last_seen);
         seams::send_if_changed(&self.unresponsive, unresponsive);
     }

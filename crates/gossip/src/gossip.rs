@@ -13,7 +13,6 @@ use crate::transport::EncryptedTransport;
 use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat,
 };
-use compact::Collect;
 use model::NodeId;
 use seams::{Env, RetryLog, Tasks, send_if_changed};
 use std::collections::{BTreeMap, BTreeSet};
@@ -411,7 +410,7 @@ impl Runner {
             peers: peers.clone().count(),
             may_slow_down: stopped.is_empty()
                 && peers.all(|(node, entries)| entries.contains_key(metadata_key::PACED) && fast.has_heard(node)),
-            unresponsive: stopped.iter().filter(|node| live.contains_key(*node)).filter_map(counter).collect_map(),
+            unresponsive: stopped.iter().filter(|node| live.contains_key(*node)).filter_map(counter).collect(),
         }
     }
 
@@ -435,7 +434,7 @@ impl Runner {
                     listeners.insert(node.clone(), id.gossip_advertise_addr);
                 }
             }
-            metadata.insert(node, entries.map(|(k, v)| (k.to_owned(), v.to_owned())).collect_map());
+            metadata.insert(node, entries.map(|(k, v)| (k.to_owned(), v.to_owned())).collect::<BTreeMap<_, _>>());
         }
         self.shared.addresses.set_live(addresses);
         self.shared.fast_heartbeat.listeners.send_replace(listeners);
@@ -456,11 +455,13 @@ impl Runner {
             .keys()
             .filter(|node| !self.shared.pace.is_silent(node))
             .cloned()
-            .collect_set();
+            .collect::<BTreeSet<_>>();
         send_if_changed(&self.shared.live, live);
         let suspects = match now < self.grace_until {
             true => BTreeSet::new(),
-            false => self.config.members.borrow().difference(&self.shared.live.borrow()).cloned().collect_set(),
+            false => {
+                self.config.members.borrow().difference(&self.shared.live.borrow()).cloned().collect::<BTreeSet<_>>()
+            }
         };
         send_if_changed(&self.shared.suspects, suspects);
     }
@@ -468,7 +469,7 @@ impl Runner {
     /// Contacts one seed that is not live, in round-robin order. If this node cannot reach most of the peers among
     /// which chitchat chooses, it contacts the live seeds too.
     fn contact_next_seed(&mut self, handle: &ChitchatHandle, live: &LiveNodes) {
-        let live_addrs: BTreeSet<SocketAddr> = live.keys().map(|id| id.gossip_advertise_addr).collect_set();
+        let live_addrs: BTreeSet<SocketAddr> = live.keys().map(|id| id.gossip_advertise_addr).collect();
         let seeds = self.shared.seeds.borrow().clone();
         self.rounds_without_seed = self.rounds_without_seed.saturating_add(1);
         let includes_live = self.rounds_without_seed > live.len() / NODES_PER_SKIPPED_ROUND

@@ -6,7 +6,6 @@
 //! node is *silent* once the other nodes have no news of it either.
 
 use chitchat::Heartbeat;
-use compact::Collect;
 use model::NodeId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -65,7 +64,7 @@ impl Pace {
             let unchanged = state.unresponsive.get(&node).filter(|(earlier, _)| *earlier == counter);
             (node, (counter, unchanged.map_or(0, |(_, rounds)| rounds.saturating_add(1))))
         };
-        state.unresponsive = round.unresponsive.into_iter().filter(|_| is_small).map(count).collect_map();
+        state.unresponsive = round.unresponsive.into_iter().filter(|_| is_small).map(count).collect();
     }
 
     pub(crate) fn on_message(&self, from: SocketAddr, now: Instant) {

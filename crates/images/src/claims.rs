@@ -5,7 +5,6 @@
 //! way if space is short.
 
 use crate::manifest::digest_of;
-use compact::Collect;
 use model::Digest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -59,7 +58,7 @@ pub(crate) struct Claims {
 
 /// Returns the ID of the claim for a request that lists these digests.
 pub(crate) fn claim_id<'a>(digests: impl IntoIterator<Item = &'a Digest>) -> Digest {
-    let sorted: BTreeSet<&Digest> = digests.into_iter().collect_set();
+    let sorted: BTreeSet<&Digest> = digests.into_iter().collect();
     digest_of(sorted.into_iter().map(Digest::hex).collect::<String>().as_bytes())
 }
 

@@ -17,7 +17,6 @@ use crate::manifest::{ImageConfig, Layer, Manifest};
 use crate::peer::{Downloader, Hold, ImagePeer};
 use async_trait::async_trait;
 use bytes::Bytes;
-use compact::Collect;
 use futures::FutureExt as _;
 use futures::StreamExt as _;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
@@ -116,7 +115,7 @@ impl Repository {
         for manifest in recorded(&self.store.local()).into_values() {
             entries.extend(self.entry(&manifest).await.ok().flatten());
         }
-        let (mut wanted, mut known) = (diff_ids.iter().collect_set(), Vec::new());
+        let (mut wanted, mut known) = (diff_ids.iter().collect::<BTreeSet<_>>(), Vec::new());
         let mut index = self.chunks.index().await?.lock();
         for layer in entries.iter().flat_map(|entry| &entry.layers) {
             if wanted.contains(&layer.diff_id) && index.missing(&layer.blob.chunks).is_empty() {
@@ -208,7 +207,7 @@ impl Repository {
     pub async fn confirm(&self, hold: &Hold) {
         let _ = self.ended.unbounded_send((hold.clone(), true));
         if let (Ok(index), Ok(Some(entry))) = (self.chunks.index().await, self.entry(&hold.manifest).await) {
-            let chunks = SeenLayers::default().other_chunks(&entry).cloned().collect_set();
+            let chunks = SeenLayers::default().other_chunks(&entry).cloned().collect::<BTreeSet<_>>();
             index.lock().claims.finish(&entry.lookups, &chunks, Instant::now());
         }
         if let Err(error) = self.release(hold, true).await {
@@ -218,7 +217,7 @@ impl Repository {
 
     /// Returns, for each manager, the IDs of its complete images. The set of an unreachable manager is empty.
     pub async fn copies(&self) -> BTreeMap<NodeId, BTreeSet<Digest>> {
-        self.list_copies().await.into_iter().map(|(id, images)| (id, images.unwrap_or_default())).collect_map()
+        self.list_copies().await.into_iter().map(|(id, images)| (id, images.unwrap_or_default())).collect()
     }
 
     /// Returns the IDs of the images that are complete on some manager.
@@ -305,7 +304,7 @@ impl Repository {
             for (failure, error) in failures.iter().filter(|(failure, _)| !reported.contains(*failure)) {
                 tracing::warn!("{failure}: {error}");
             }
-            reported = failures.into_keys().collect_set();
+            reported = failures.into_keys().collect::<BTreeSet<_>>();
         }
     }
 
@@ -464,5 +463,5 @@ fn drop_hold(index: &Mutex<Index>, hold: &Hold) {
 
 /// Returns the manifest digest of every recorded image, by its ID.
 fn recorded(state: &Snapshot) -> BTreeMap<Digest, Digest> {
-    state.images().map(|image| (image.id.clone(), image.manifest.clone())).collect_map()
+    state.images().map(|image| (image.id.clone(), image.manifest.clone())).collect()
 }

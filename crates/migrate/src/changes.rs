@@ -1,7 +1,6 @@
 //! Compares specs, and lists the changes that `migrate --undo` discards.
 
 use crate::{DockerSwarm, NodeIds};
-use compact::Collect;
 use docker_api::{SecretOrConfig, ServiceSpec};
 use serde::Serialize;
 use serde_json::Value;
@@ -14,7 +13,7 @@ const SECTIONS: [&str; 3] = ["TaskTemplate", "ContainerSpec", "Orchestration"];
 pub(crate) fn changed_fields(before: &impl Serialize, after: &impl Serialize) -> Vec<String> {
     fn compare(before: &Value, after: &Value) -> Vec<String> {
         let names: BTreeSet<&String> =
-            [before, after].into_iter().filter_map(Value::as_object).flat_map(|o| o.keys()).collect_set();
+            [before, after].into_iter().filter_map(Value::as_object).flat_map(|o| o.keys()).collect();
         let changed = names.into_iter().filter(|name| before[name] != after[name]);
         let expand = |name: &String| {
             if SECTIONS.contains(&name.as_str()) { compare(&before[name], &after[name]) } else { vec![name.clone()] }
@@ -46,7 +45,7 @@ pub fn discarded_changes(
     for (kind, before, now) in
         [("secret", &docker.secrets, &current.secrets), ("config", &docker.configs, &current.configs)]
     {
-        let migrated: BTreeSet<&str> = before.iter().map(|file| file.id.as_str()).collect_set();
+        let migrated: BTreeSet<&str> = before.iter().map(|file| file.id.as_str()).collect();
         // The API does not return a secret's data, so only the time shows an update.
         for file in now.iter().filter(|file| migrated.contains(file.id.as_str()) && file.updated_at != file.created_at)
         {
@@ -77,5 +76,5 @@ fn object_names(swarm: &DockerSwarm) -> BTreeMap<&str, String> {
     }
     let services = swarm.services.iter().map(|s| (s.id.as_str(), format!("service {}", s.spec.name)));
     let networks = swarm.own_networks().map(|network| (network.id.as_str(), format!("network {}", network.name)));
-    services.chain(networks).chain(files("secret", &swarm.secrets)).chain(files("config", &swarm.configs)).collect_map()
+    services.chain(networks).chain(files("secret", &swarm.secrets)).chain(files("config", &swarm.configs)).collect()
 }

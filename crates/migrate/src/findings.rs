@@ -2,8 +2,8 @@
 
 use crate::translate::{data_mounts, is_live, node_in_constraint};
 use crate::{Container, DockerSwarm, Inventory, firewall, tasks};
-use compact::Collect;
 use docker_api::{Service, Task};
+use std::collections::BTreeSet;
 
 /// The changes in behavior that affect every swarm.
 const ALWAYS_DIFFERENT: [&str; 4] = [
@@ -161,7 +161,7 @@ impl Findings {
     fn check_data(&mut self, swarm: &DockerSwarm, service: &Service) {
         let name = &service.spec.name;
         let hosts = |nodes: &mut dyn Iterator<Item = &str>| {
-            Vec::from_iter(nodes.map(|id| swarm.hostname(id)).collect_set()).join(", ")
+            Vec::from_iter(nodes.map(|id| swarm.hostname(id)).collect::<BTreeSet<_>>()).join(", ")
         };
         let nodes = swarm.last_tasks(service).into_iter().map(|(task, _)| task.node_id.as_str());
         let nodes = hosts(&mut nodes.filter(|node| swarm.has_data(service, node)));

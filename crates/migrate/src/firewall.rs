@@ -6,7 +6,7 @@
 use crate::{DockerSwarm, Inventory};
 use docker_api::PortConfig;
 use ipnet::IpNet;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The bridge through which Docker's routing mesh forwards packets.
 pub const GATEWAY_BRIDGE: &str = "docker_gwbridge";
@@ -72,7 +72,7 @@ fn reachable_rules(table: &str) -> Vec<&str> {
             chains.entry(chain).or_default().push(rule);
         }
     }
-    let (mut pending, mut rules) = (compact::set(["DOCKER-USER"]), Vec::new());
+    let (mut pending, mut rules) = (BTreeSet::from(["DOCKER-USER"]), Vec::new());
     while let Some(chain) = pending.pop_first() {
         for rule in chains.remove(chain).unwrap_or_default() {
             pending.extend(values(rule, &["-j", "-g"]));

@@ -58,7 +58,7 @@ impl Reader {
         let mut found = Credentials::default();
         found.add(bytes(&content, &[3])?, 2, 6)?;
         self.snapshot_index = number(snapshot, &[2, 2])?;
-        self.changes = compact::map([(self.snapshot_index, found)]);
+        self.changes = BTreeMap::from([(self.snapshot_index, found)]);
         Ok(())
     }
 

@@ -1,7 +1,6 @@
 //! Builds the API requests that recreate a Docker swarm in Swarmlite. Only nodes get new IDs.
 
 use crate::DockerSwarm;
-use compact::{Collect, Sort};
 use docker_api::{
     GoDuration, ImportRequest, ImportedService, ImportedTask, InitRequest, Mount, Network, NetworkCreate, Service,
     ServiceSpec, SwarmSpec, Task,
@@ -52,7 +51,7 @@ impl DockerSwarm {
     /// Removes the tasks of removed nodes, which Docker may list as running indefinitely. Tasks that have exited are
     /// kept, so that the new swarm does not start another task in their slots.
     pub fn remove_orphaned_tasks(&mut self) {
-        let nodes: BTreeSet<&str> = self.nodes.iter().map(|node| node.id.as_str()).chain([""]).collect_set();
+        let nodes: BTreeSet<&str> = self.nodes.iter().map(|node| node.id.as_str()).chain([""]).collect();
         let has_exited = |task: &Task| matches!(task.status.state.as_str(), "complete" | "failed");
         self.tasks.retain(|task| nodes.contains(task.node_id.as_str()) || has_exited(task));
     }
@@ -126,7 +125,7 @@ impl DockerSwarm {
             previous_registry_auth,
             ports: service.endpoint.ports.clone(),
             tasks: tasks.collect(),
-            volumes: volumes.collect_map(),
+            volumes: volumes.collect(),
         };
         ImportRequest { id: service.id.clone(), service: Some(imported), ..ImportRequest::default() }
     }
@@ -162,12 +161,12 @@ impl DockerSwarm {
         }
         let mut slots: Vec<Vec<&Task>> = slots.into_values().collect();
         // Docker may still have the history of slots that the service no longer uses.
-        slots.sort_compact_by_key(|tasks| !tasks.iter().copied().any(is_live));
+        slots.sort_by_key(|tasks| !tasks.iter().copied().any(is_live));
         let replicas = mode.replicated.as_ref().and_then(|mode| usize::try_from(mode.replicas?).ok());
         slots.truncate(replicas.unwrap_or(usize::MAX));
         let mut last = Vec::new();
         for mut tasks in slots {
-            tasks.sort_compact_by_key(|task| Reverse((is_live(task), task.created_at)));
+            tasks.sort_by_key(|task| Reverse((is_live(task), task.created_at)));
             let has_ended = !tasks.iter().copied().any(is_live);
             match tasks[0].status.state.as_str() {
                 "complete" if has_ended => last.push((tasks[0], "complete")),

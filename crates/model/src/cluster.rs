@@ -1,7 +1,6 @@
 //! The cluster object, which holds a swarm's settings, root CA, join tokens and keys. Each swarm has exactly one.
 
 use crate::{Acme, ClusterId, Meta, NodeId, Role, Timestamp, Vni, limits};
-use compact::Sort;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -341,7 +340,7 @@ impl ClusterSecurity {
         self.tokens.retain(|_, token| token.expires_at.is_none_or(|end| end > now));
         let used = self.tokens.iter().filter(|(_, token)| token.is_expired_or_used_up(now));
         let mut used: Vec<_> = used.map(|(id, token)| (token.created_at, id.clone())).collect();
-        used.sort_compact();
+        used.sort();
         for (_, id) in used.iter().rev().skip(limits::USED_TOKENS_KEPT) {
             self.tokens.remove(id);
         }

@@ -3,7 +3,6 @@
 //! A container or data is *foreign* if the swarm did not create it.
 
 use crate::{MountKind, Timestamp, VolumeName};
-use compact::Collect;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -166,7 +165,7 @@ impl ForeignContainer {
     /// Returns a hash of the value of each `NAME=VALUE`, because many values are passwords.
     pub fn hash_variables(env: &[String]) -> BTreeMap<String, String> {
         let pairs = env.iter().filter_map(|variable| variable.split_once('='));
-        pairs.map(|(name, value)| (name.to_owned(), ::text::content_id(value.as_bytes()))).collect_map()
+        pairs.map(|(name, value)| (name.to_owned(), ::text::content_id(value.as_bytes()))).collect()
     }
 
     /// Returns the command that stops the container on its node, together with its Compose project.

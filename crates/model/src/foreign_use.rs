@@ -1,7 +1,6 @@
 //! The Compose projects on a node, and the ports of foreign containers and of its SSH server.
 
 use crate::{ComposeMember, ForeignContainer, NodeDescription, PortConfig, Protocol, ServiceId};
-use compact::Sort;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -114,7 +113,7 @@ impl NodeDescription {
         self.compose_projects = found.projects.iter().cloned().collect();
         self.compose_services.clone_from(&found.services);
         self.foreign_ports = found.ports.iter().map(marked).collect();
-        self.foreign_ports.sort_compact_by_key(|own| (!own.is_proxy_port, own.port));
+        self.foreign_ports.sort_by_key(|own| (!own.is_proxy_port, own.port));
         self.second_writers = found.second_writers.iter().cloned().collect();
         self.limit_foreign_use();
     }

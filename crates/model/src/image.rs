@@ -2,7 +2,6 @@
 
 use crate::text::checked_text;
 use crate::{ContainerSpec, ImageReference, Meta, Node, Platform, Timestamp};
-use compact::Collect;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -130,7 +129,7 @@ pub fn check_platforms(image: &str, platforms: &[Platform], nodes: &[&Node]) -> 
         return Ok(());
     }
     let has: Vec<String> = platforms.iter().map(Platform::image_platform).collect();
-    let needs: BTreeSet<String> = reported.into_iter().map(Platform::image_platform).collect_set();
+    let needs: BTreeSet<String> = reported.into_iter().map(Platform::image_platform).collect();
     let needs = Vec::from_iter(needs).join(" or ");
     Err(UnsupportedPlatform { image: image.to_owned(), has: has.join(" and "), needs })
 }

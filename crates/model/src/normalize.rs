@@ -5,7 +5,7 @@ use crate::{
     AppArmor, ContainerSpec, Healthcheck, ImageReference, Mount, PortConfig, Privileges, ResourceRequirements,
     RestartPolicy, Runtime, Seccomp, Signal, TaskSpec, limits,
 };
-use compact::{Collect, Sort};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The default health check settings (moby `daemon/health.go`).
@@ -27,7 +27,7 @@ fn non_default<T: Default + PartialEq>(value: Option<T>) -> Option<T> {
 
 /// Returns true if both lists contain the same ports, in any order.
 pub fn are_same_ports(a: &[PortConfig], b: &[PortConfig]) -> bool {
-    a == b || a.len() == b.len() && a.iter().collect_set() == b.iter().collect_set()
+    a == b || a.len() == b.len() && a.iter().collect::<BTreeSet<_>>() == b.iter().collect::<BTreeSet<_>>()
 }
 
 // === impl TaskSpec ===
@@ -73,7 +73,7 @@ fn normalize_restart_policy(p: &RestartPolicy) -> RestartPolicy {
 fn resources(mut r: ResourceRequirements) -> ResourceRequirements {
     r.limits = non_default(r.limits);
     r.reservations = non_default(r.reservations);
-    r.generic.sort_compact();
+    r.generic.sort();
     r
 }
 
@@ -89,20 +89,19 @@ fn normalize_container(mut c: ContainerSpec) -> ContainerSpec {
     c.dns = non_default(c.dns);
     c.privileges = non_default(c.privileges.map(privileges));
     // If a variable is set twice, the last value wins, so the sort must be stable.
-    c.env.sort_compact_by(|a, b| name_of(a).cmp(name_of(b)));
-    c.groups.sort_compact();
+    c.env.sort_by(|a, b| name_of(a).cmp(name_of(b)));
+    c.groups.sort();
     c.groups.dedup();
     for capabilities in [&mut c.cap_add, &mut c.cap_drop] {
         capabilities.iter_mut().for_each(|name| *name = capability(name));
-        capabilities.sort_compact();
+        capabilities.sort();
         capabilities.dedup();
     }
-    c.ulimits.sort_compact_by(|a, b| a.name.cmp(&b.name));
+    c.ulimits.sort_by(|a, b| a.name.cmp(&b.name));
     c.mounts = c.mounts.into_iter().map(mount).collect();
-    c.mounts.sort_compact_by(|a, b| a.target.cmp(&b.target));
-    c.secrets
-        .sort_compact_by(|a, b| (a.target.path.as_str(), &a.secret_id).cmp(&(b.target.path.as_str(), &b.secret_id)));
-    c.configs.sort_compact_by(|a, b| a.config_id.cmp(&b.config_id));
+    c.mounts.sort_by(|a, b| a.target.cmp(&b.target));
+    c.secrets.sort_by(|a, b| (a.target.path.as_str(), &a.secret_id).cmp(&(b.target.path.as_str(), &b.secret_id)));
+    c.configs.sort_by(|a, b| a.config_id.cmp(&b.config_id));
     c
 }
 

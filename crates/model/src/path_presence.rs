@@ -1,7 +1,6 @@
 //! The nodes that are known to have a host path, and the rule that keeps tasks on them.
 
 use crate::{FoundData, Node, NodeId, Timestamp};
-use compact::Collect;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -45,7 +44,7 @@ impl PathPresence {
         let is_common = count > LISTED_NODES_MAX.max(nodes.len() / 2);
         let joined_by = nodes.iter().map(|node| node.meta.created_at).max().filter(|_| is_common);
         let exceptions = nodes.iter().filter(|node| has_path(node) != is_common);
-        PathPresence { content, joined_by, exceptions: exceptions.map(|node| node.id.clone()).collect_set() }
+        PathPresence { content, joined_by, exceptions: exceptions.map(|node| node.id.clone()).collect() }
     }
 
     /// Returns true if the node is known to have the path.

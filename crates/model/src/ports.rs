@@ -1,7 +1,6 @@
 //! Matching of a service's requested ports with the ports allocated to it.
 
 use crate::{PortConfig, Service, ServiceSpec};
-use compact::Collect;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 impl PortConfig {
@@ -37,7 +36,7 @@ impl Service {
         let local = spec
             .match_mesh_ports(&self.endpoint.ports)
             .filter(|(asked, _)| self.progress.local_ports.contains(&asked.number()));
-        local.map(|(asked, allocated)| allocated.unwrap_or(asked).published_port).collect_set()
+        local.map(|(asked, allocated)| allocated.unwrap_or(asked).published_port).collect()
     }
 }
 
@@ -59,7 +58,7 @@ impl ServiceSpec {
         &'a self,
         allocated: &'a [PortConfig],
     ) -> impl Iterator<Item = (&'a PortConfig, Option<&'a PortConfig>)> {
-        let fixed: BTreeSet<_> = self.mesh_ports().filter_map(PortConfig::fixed).collect_set();
+        let fixed: BTreeSet<_> = self.mesh_ports().filter_map(PortConfig::fixed).collect();
         let key = |port: &'a PortConfig, number: u16| (port.protocol, number, port.target_port, &port.name, port.mode);
         let mut unmatched: BTreeMap<_, VecDeque<&PortConfig>> = BTreeMap::new();
         for port in allocated {

@@ -5,7 +5,6 @@
 //! the container.
 
 use crate::{ContainerSpec, Data, DependencyId, DependencyName, SecretReference, TaskSpec};
-use compact::Sort;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -96,7 +95,7 @@ pub fn hide(message: &str, names: &str, env: &[String]) -> String {
     let lines = variables.iter().flat_map(|(_, value)| value.lines()).map(str::trim);
     let mut lines: Vec<&str> = lines.filter(|line| line.len() > HIDDEN.len()).collect();
     // One value may contain another.
-    lines.sort_compact_by_key(|line| Reverse(line.len()));
+    lines.sort_by_key(|line| Reverse(line.len()));
     for line in lines {
         let quoted = line.replace('\\', "\\\\").replace('"', "\\\"");
         message = message.replace(&quoted, HIDDEN);

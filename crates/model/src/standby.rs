@@ -129,7 +129,7 @@ impl Standby {
     pub fn names(&self, side: Side) -> BTreeMap<VolumeName, VolumeName> {
         let suffix = format!("{:.8}-{}", self.id.as_str(), if side == Side::A { "a" } else { "b" });
         let name = |volume: &VolumeName| Some((volume.clone(), format!("{volume}.standby-{suffix}").parse().ok()?));
-        compact::Collect::collect_map(self.volumes.iter().filter_map(name))
+        self.volumes.iter().filter_map(name).collect()
     }
 
     /// Returns the name of each volume with that of a staging volume, for both sides.

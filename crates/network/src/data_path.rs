@@ -20,7 +20,6 @@ use crate::ingress::{Ingress, IngressChange, IngressContainer, plan_changes};
 use crate::overlay::{OverlayChange, OverlayStep, Overlays, apply_step, plan_steps};
 use crate::topology::{desired_ingress, desired_overlays};
 use crate::{DesiredNetworks, VethName};
-use compact::Collect;
 use container_dns::ContainerDns;
 use dns_servers::NetworkDnsServers;
 use futures::future::BoxFuture;
@@ -409,7 +408,7 @@ impl DataPath {
     /// to the container. Ports that the container already has are not checked again.
     async fn check_ports_free(&self, endpoint: &str, ports: &[driver::HostPort]) -> Result<(), DriverError> {
         let known = self.state.borrow().endpoints.get(endpoint).map(|endpoint| endpoint.host_ports.clone());
-        let known = known.unwrap_or_default().into_iter().collect_set();
+        let known = known.unwrap_or_default().into_iter().collect::<BTreeSet<_>>();
         let new = ports.iter().filter(|port| !known.contains(port));
         let new: Vec<_> = new.map(|port| (port.protocol, port.published, port.host_ip)).collect();
         if new.is_empty() {
@@ -648,7 +647,7 @@ fn affects_only_state(request: &DriverRequest, state: &DriverState) -> bool {
 /// Maps each VNI to its swarm network.
 fn network_ids(desired: &DesiredNetworks, state: &DriverState) -> BTreeMap<Vni, NetworkId> {
     let known = state.networks.values().map(|network| (network.vni, network.id.clone()));
-    known.chain(desired.networks.values().map(|network| (network.vni, network.id.clone()))).collect_map()
+    known.chain(desired.networks.values().map(|network| (network.vni, network.id.clone()))).collect()
 }
 
 #[cfg(test)]

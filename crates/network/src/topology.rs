@@ -9,7 +9,6 @@ pub(crate) use ingress::desired_ingress;
 use crate::driver::{DriverNetwork, DriverState, DriverSubnet, MTU, parse_mtu};
 use crate::overlay::{Bridge, Overlay, Overlays, Tunnel};
 use crate::{DesiredNetworks, Mac, Uplink, tunnel};
-use compact::Collect;
 use ipnet::IpNet;
 use model::{EncryptionStage, Network, NetworkId, PackedEndpoint, SharedKey, Vni};
 use std::collections::BTreeSet;
@@ -35,7 +34,7 @@ pub(crate) fn desired_overlays(desired: &DesiredNetworks, state: &DriverState, u
         overlays.insert(network.vni, overlay);
     }
     for (network, overlay) in &mut overlays {
-        overlay.veths = state.attached(*network).map(|(name, _)| name).collect_set();
+        overlay.veths = state.attached(*network).map(|(name, _)| name).collect();
     }
     overlays
 }
@@ -45,7 +44,7 @@ fn base_overlay(desired: &DesiredNetworks, known: &DriverNetwork, uplink: Uplink
     let mtu = overlay_mtu(known, uplink);
     let (tunnel, receiver) =
         tunnels(desired, stage, |port, encrypted_for| Tunnel { local: uplink.local, port, mtu, encrypted_for });
-    let addresses: BTreeSet<IpNet> = known.subnets.iter().filter_map(DriverSubnet::gateway).collect_set();
+    let addresses: BTreeSet<IpNet> = known.subnets.iter().filter_map(DriverSubnet::gateway).collect();
     let mac = Mac::derive(addresses.iter().map(IpNet::addr));
     Overlay {
         bridge: mac.map(|mac| Bridge { mac, addresses, mtu }),
@@ -104,7 +103,7 @@ fn remote_addresses<'a>(
     state: &DriverState,
     network: &Network,
 ) -> Vec<(&'a IpAddr, &'a PackedEndpoint)> {
-    let here: BTreeSet<IpAddr> = local_addresses(state, network.vni).collect_set();
+    let here: BTreeSet<IpAddr> = local_addresses(state, network.vni).collect();
     let mut found = Vec::new();
     for endpoint in desired.endpoints_on(&network.id).filter(|endpoint| endpoint.data_path() != desired.data_path) {
         found.extend(endpoint.addresses().iter().filter(|at| !here.contains(*at)).map(|at| (at, endpoint)));

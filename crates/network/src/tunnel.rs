@@ -32,7 +32,6 @@ mod tap;
 use crate::Mac;
 use crate::namespace::inside;
 use crate::overlay::Tunnel;
-use compact::Collect;
 use endpoint::{EncryptedTunnel, Socket};
 use frame::SEGMENT_HEADER_BYTES;
 use model::{PeerPath, SharedKey, Vni};
@@ -201,7 +200,7 @@ impl EncryptedTunnels {
         }
         let path =
             |peer: IpAddr| sockets.iter().find_map(|(socket, since)| socket.paths.read().answered_since(peer, *since));
-        peers.iter().filter_map(|peer| Some((*peer, path(*peer)?))).collect_map()
+        peers.iter().filter_map(|peer| Some((*peer, path(*peer)?))).collect()
     }
 }
 

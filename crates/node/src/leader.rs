@@ -11,7 +11,6 @@ pub(crate) mod volume_executor;
 use crate::history::HistoryExchange;
 use crate::leader::leader_tasks::LEADER_TASKS;
 use crate::storage::raft_store::{LeaderStore, RaftStore};
-use compact::Collect;
 use control::membership::{MembershipChange, RaftMembers, clear_manager, next_step};
 use control::{ManagerHealth, RaftGroup, outdated_state};
 use control_drivers::volume_operations::{self, VolumeExecutor};
@@ -19,7 +18,7 @@ use dispatcher::LeaderReports;
 use model::{ManagerStatus, Node, NodeId, Timestamp};
 use raft::{Member, MembershipError, Raft, RaftView, TokioRuntime};
 use seams::{DedicatedRuntime, Env, RetryLog, restart_on_panic};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use store::StoreClient as _;
@@ -360,13 +359,13 @@ fn managers(raft: &Raft) -> RaftGroup {
     let (view, unreachable_after) = (raft.view(), raft.config().unreachable_after);
     let id = |raft_id: &u64| view.nodes.get(raft_id).and_then(|m| m.node_id.parse::<NodeId>().ok());
     let reached = |raft_id: &&u64| view.keeps_up(**raft_id, unreachable_after);
-    let reachable: BTreeSet<NodeId> = view.voters.iter().filter(reached).filter_map(id).collect_set();
+    let reachable: BTreeSet<NodeId> = view.voters.iter().filter(reached).filter_map(id).collect();
     let health = raft
         .member_health()
         .iter()
         .filter_map(|(raft_id, member)| Some((id(raft_id)?, manager_health(member))))
-        .collect_map();
-    RaftGroup { voters: view.voters.iter().filter_map(id).collect_set(), reachable, health }
+        .collect::<BTreeMap<_, _>>();
+    RaftGroup { voters: view.voters.iter().filter_map(id).collect(), reachable, health }
 }
 
 pub(crate) fn manager_health(member: &raft::MemberHealth) -> ManagerHealth {

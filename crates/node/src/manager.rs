@@ -21,7 +21,6 @@ use crate::storage::state::{Layout, Membership};
 use crate::storage::store_machine::StoreMachine;
 use crate::threads::ManagerThreads;
 use async_trait::async_trait;
-use compact::Collect;
 use control::load::SharedLoad;
 use dispatcher::{
     Dispatcher, DispatcherParts, ExecCalls, LeaderClient, LeaderReports, OtherManagers, Relay, ReportError, TaskLogs,
@@ -403,7 +402,7 @@ fn image_peers(
             .filter_map(|(_, member)| {
                 Some((member.node_id.parse().ok()?, image_rpc::client(member.addr.parse().ok()?, &channels, &runtime)))
             })
-            .collect_map()
+            .collect::<BTreeMap<_, _>>()
     }
 }
 
@@ -569,7 +568,8 @@ async fn publish_gossip_members(client: Arc<RaftStore>, members: watch::Sender<B
         // One pass covers all pending changes.
         while changes.try_next().is_some_and(|event| !matches!(event, Event::Closed)) {}
         let state = client.local();
-        let nodes = state.nodes().map(|n| &n.id).filter(|id| dispatcher::gossips(&state, id)).cloned().collect_set();
+        let nodes =
+            state.nodes().map(|n| &n.id).filter(|id| dispatcher::gossips(&state, id)).cloned().collect::<BTreeSet<_>>();
         seams::send_if_changed(&members, nodes);
         if !wait_for_node_change(&mut changes).await {
             return;

@@ -1,7 +1,6 @@
 //! Chooses the address that a new node advertises to the other nodes.
 
 use crate::facts::Facts;
-use compact::Collect;
 use model::{AddressFamily, is_placeholder_address};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -24,7 +23,7 @@ fn usable(facts: &Facts) -> impl Iterator<Item = &(String, IpAddr)> {
 /// Returns the machine's address families, optionally only those of one interface.
 fn families(facts: &Facts, interface: Option<&str>) -> BTreeSet<AddressFamily> {
     let addresses = usable(facts).filter(|(name, _)| interface.is_none_or(|wanted| wanted == name));
-    addresses.map(|(_, address)| AddressFamily::of(*address)).collect_set()
+    addresses.map(|(_, address)| AddressFamily::of(*address)).collect()
 }
 
 /// Chooses the address family of a new swarm: IPv4, unless only IPv6 is common to all machines. `flag` is the value of

@@ -9,7 +9,6 @@ use crate::facts::Facts;
 use crate::machine::{HEALTH_TIMEOUT, Machine, POLL_INTERVAL, parallel_logins, run_all};
 use crate::ssh::Destination;
 use crate::upgrade::{Settings, check, require_healthy, sorted_nodes, unlock, wait_until_stable};
-use compact::Collect;
 use deploy::CommandError;
 use docker_api::client::filters_query;
 use docker_api::{Node, NodeSpec, StatusReport, SwarmVolume, Task, VolumeOperation};
@@ -74,7 +73,7 @@ async fn plan(
         .filter(|own| !own.services.is_empty())
         .flat_map(|own| &own.copies)
         .map(|copy| &copy.node.id)
-        .collect_set();
+        .collect::<BTreeSet<_>>();
     nodes.sort_by_key(|node| (Record::of(&node.spec).is_none(), with_data.contains(&node.id)));
 
     let checked = run_all(parallel_logins(), nodes.iter().map(|node| check(ctx, node, ssh_user))).await?;
@@ -157,7 +156,7 @@ async fn poll<T>(
 async fn services(ctx: &dyn Context, matches: fn(&str) -> bool) -> Result<BTreeSet<String>, CommandError> {
     let report: StatusReport = ctx.client().get("/swarmlite/status", &[]).await?;
     let all = report.stacks.into_iter().flat_map(|stack| stack.services);
-    Ok(all.filter(|service| matches(&service.health)).map(|service| service.name).collect_set())
+    Ok(all.filter(|service| matches(&service.health)).map(|service| service.name).collect::<BTreeSet<_>>())
 }
 
 async fn update(ctx: &dyn Context, id: &str, change: impl Fn(&mut NodeSpec)) -> Result<(), CommandError> {

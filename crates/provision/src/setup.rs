@@ -3,7 +3,6 @@
 
 use crate::facts::Facts;
 use crate::software::{Kind, Software};
-use compact::Sort;
 use docker_api::{Node, SwarmInfo};
 use std::net::SocketAddr;
 
@@ -129,7 +128,7 @@ pub(crate) fn keeps_software(facts: &Facts, is_explicit: bool) -> bool {
 pub(crate) fn manager_addresses(nodes: &[Node]) -> Vec<SocketAddr> {
     let managers = nodes.iter().filter_map(|node| node.manager_status.as_ref());
     let mut reachable: Vec<_> = managers.filter(|manager| manager.reachability == "reachable").collect();
-    reachable.sort_compact_by_key(|manager| !manager.leader);
+    reachable.sort_by_key(|manager| !manager.leader);
     reachable.iter().filter_map(|manager| manager.addr.parse().ok()).collect()
 }
 

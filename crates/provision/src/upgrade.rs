@@ -10,7 +10,6 @@ use crate::machine::{HEALTH_TIMEOUT, MAX_PARALLEL, Machine, POLL_INTERVAL, SSH_L
 use crate::software::Software;
 use crate::source::Source;
 use crate::ssh::Destination;
-use compact::Collect;
 use deploy::CommandError;
 use docker_api::{Node, Swarm, UnlockKey};
 use model::is_unsupported_release;
@@ -116,7 +115,7 @@ pub async fn run<E: From<CommandError>>(
 
 /// Upgrades one node at a time.
 async fn roll(ctx: &dyn Context, jobs: &[Job<'_>]) -> Result<(), CommandError> {
-    let mut pending: BTreeMap<&str, &Job<'_>> = jobs.iter().map(|job| (job.node.id.as_str(), job)).collect_map();
+    let mut pending: BTreeMap<&str, &Job<'_>> = jobs.iter().map(|job| (job.node.id.as_str(), job)).collect();
     while !pending.is_empty() {
         // The leader may have changed, or another node may have failed.
         let nodes = sorted_nodes(ctx).await?;

@@ -2,7 +2,6 @@
 
 use crate::config::Pem;
 use ca::WebCertificate;
-use compact::Collect;
 use ring::digest;
 use rustls::sign::CertifiedKey;
 use std::collections::BTreeMap;
@@ -28,7 +27,7 @@ impl Certificates {
             let cached = previous.by_digest.get(&digest).cloned();
             (digest, cached.unwrap_or_else(|| parse_certificate(pem)))
         };
-        let read: BTreeMap<_, _> = all.iter().map(one).collect_map();
+        let read: BTreeMap<_, _> = all.iter().map(one).collect();
         let mut by_host: BTreeMap<String, WebCertificate> = BTreeMap::new();
         for certificate in read.values().flatten() {
             for name in &certificate.names {

@@ -1,6 +1,5 @@
 //! The configuration that the daemon sends to the proxy.
 
-use compact::Collect;
 use ipnet::IpNet;
 use model::{Data, DependencyId, NodeId, PayloadId, ServiceId, TaskId};
 use routes::Labels;
@@ -102,7 +101,7 @@ impl UsersFile {
     pub fn select(services: &[Service], payloads: &BTreeMap<PayloadId, Data>) -> BTreeMap<String, UsersFile> {
         // The first service carries the users files of the whole swarm.
         let input = routes::wire::decode(services.first().map(|service| &service.labels));
-        let ids: BTreeSet<String> = input.users_files.into_values().flatten().collect_set();
+        let ids: BTreeSet<String> = input.users_files.into_values().flatten().collect();
         let mut newest = BTreeMap::new();
         for (id, data) in payloads {
             if let DependencyId::Secret(secret) = &id.of

@@ -6,7 +6,6 @@ use crate::config::{Config, Service, ServiceDetails, TaskAddress, UsersFile};
 use crate::headers::Client;
 use crate::metrics::{Meter, MeterSubject};
 use crate::pool::{BackendPool, LastTasks, PoolMember};
-use compact::Collect;
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use routes::{
@@ -125,7 +124,7 @@ impl BackendSetBuilder<'_> {
         let previous = self.previous.backends.iter().map(|(key, task)| (*key, Arc::downgrade(task)));
         let earlier = self.previous.draining.iter().map(|(key, task)| (*key, Weak::clone(task)));
         let known = previous.chain(earlier.filter(|(_, task)| task.strong_count() > 0));
-        known.filter(|(key, _)| !self.all.contains_key(key)).collect_map()
+        known.filter(|(key, _)| !self.all.contains_key(key)).collect()
     }
 
     /// Returns the backends for this port of a service's tasks.
@@ -169,8 +168,7 @@ impl Routes {
         if input == previous.input && config.users_files == previous.users_files {
             return Arc::clone(previous);
         }
-        let data: BTreeMap<&str, &str> =
-            config.users_files.iter().map(|(id, f)| (id.as_str(), f.0.as_str())).collect_map();
+        let data: BTreeMap<&str, &str> = config.users_files.iter().map(|(id, f)| (id.as_str(), f.0.as_str())).collect();
         // Label errors are not logged here, because the managers report them to users.
         let parsed_labels = routes::read_with_users(&input, Some(&data));
         let destinations = |parsed: &ParsedLabels| {
@@ -181,9 +179,9 @@ impl Routes {
         let routes = parsed_labels.iter().flat_map(|parsed| &parsed.routes);
         let error_backends = routes.clone().flat_map(|route| route.middlewares.error_backends());
         let error_backends =
-            error_backends.map(|backend| (backend.service, backend.port, backend.protocol)).collect_set();
+            error_backends.map(|backend| (backend.service, backend.port, backend.protocol)).collect::<BTreeSet<_>>();
         let auth_services: BTreeSet<AuthService> =
-            routes.flat_map(|route| route.middlewares.authenticators()).cloned().collect_set();
+            routes.flat_map(|route| route.middlewares.authenticators()).cloned().collect();
         // Route conflicts are also reported by the managers.
         let (table, conflicts) = RouteTable::new(parsed_labels);
         let users_files = config.users_files.clone();
@@ -234,10 +232,12 @@ impl RoutingSnapshot {
     pub(crate) fn update(previous: &RoutingSnapshot, config: Config) -> RoutingSnapshot {
         let routes = Routes::update(&previous.routes, &config);
         let last_tasks: BTreeMap<String, LastTasks> =
-            config.services.iter().map(|service| (service.name.clone(), previous.last_tasks_of(service))).collect_map();
+            config.services.iter().map(|service| (service.name.clone(), previous.last_tasks_of(service))).collect();
         let inputs = config.services.iter().zip(&routes.input.services);
-        let can_sleep =
-            inputs.filter(|(_, input)| input.can_sleep).map(|(service, _)| service.name.as_str()).collect_set();
+        let can_sleep = inputs
+            .filter(|(_, input)| input.can_sleep)
+            .map(|(service, _)| service.name.as_str())
+            .collect::<BTreeSet<_>>();
         let mut tasks = BackendSetBuilder {
             previous,
             details: &config.details,
@@ -286,7 +286,7 @@ impl RoutingSnapshot {
             );
             Some((host.to_owned(), certificate.ok()?))
         });
-        let challenges = challenges.collect_map();
+        let challenges = challenges.collect::<BTreeMap<_, _>>();
         let (draining, tasks) = (tasks.draining(), tasks.all);
         for task in tasks.values() {
             task.set_draining(false);

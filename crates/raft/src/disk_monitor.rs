@@ -5,7 +5,6 @@ use crate::log::{LogStore, MetaKey, SyncCallback};
 use crate::runtime::ClockHandle;
 use async_trait::async_trait;
 use bytes::Bytes;
-use compact::Sort;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -83,7 +82,7 @@ impl DiskMonitor {
     pub(crate) fn health(&self) -> DiskHealth {
         let hung_for = self.hung_for();
         let mut samples = Vec::from(self.state.lock().samples.clone());
-        samples.sort_compact();
+        samples.sort();
         let median = samples.get(samples.len().saturating_sub(1) / 2).copied().unwrap_or_default();
         DiskHealth { sync_latency: hung_for.unwrap_or(median), is_hung: hung_for.is_some() }
     }

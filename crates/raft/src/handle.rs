@@ -253,7 +253,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// # Errors
     /// Fails if the disk already holds a group.
     pub async fn initialize(&self, me: Member) -> Result<(), InitializeError> {
-        let members = compact::map([(self.raft_id(), me)]);
+        let members = BTreeMap::from([(self.raft_id(), me)]);
         match self.inner.initialize(members).await {
             Ok(()) => Ok(()),
             Err(RaftError::APIError(_)) => Err(InitializeError::AlreadyInitialized),

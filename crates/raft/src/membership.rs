@@ -4,12 +4,11 @@ use crate::error::{MembershipError, WaitError};
 use crate::handle::Raft;
 use crate::types::{Member, NodeId, TypeConfig};
 use crate::view::{RaftView, Role};
-use compact::Collect;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
 use openraft::{ChangeMembers, Precondition, RaftMetrics};
 use openraft_rt::{AsyncRuntime, Instant as _, WatchReceiver as _};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 type ChangeResult<RT> =
@@ -37,8 +36,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
             }
             Some(known) if *known == member => Ok(view.last_log.unwrap_or_default()),
             // The member returned with a new address.
-            Some(_) => self.change(&view, ChangeMembers::SetNodes(compact::map([(id, member)])), true, limit).await,
-            None => self.change(&view, ChangeMembers::AddNodes(compact::map([(id, member)])), true, limit).await,
+            Some(_) => self.change(&view, ChangeMembers::SetNodes(BTreeMap::from([(id, member)])), true, limit).await,
+            None => self.change(&view, ChangeMembers::AddNodes(BTreeMap::from([(id, member)])), true, limit).await,
         }
     }
 
@@ -58,10 +57,10 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
         let started = RT::Instant::now();
         let view = self.wait_caught_up(id, limit).await?;
-        let voters: BTreeSet<u64> = view.voters.iter().copied().chain([id]).collect_set();
+        let voters: BTreeSet<u64> = view.voters.iter().copied().chain([id]).collect();
         self.check_quorum_kept(&view, &voters)?;
         let left = limit.saturating_sub(started.elapsed()).max(Duration::from_secs(1));
-        self.change(&view, ChangeMembers::AddVoterIds(compact::set([id])), true, left).await
+        self.change(&view, ChangeMembers::AddVoterIds(BTreeSet::from([id])), true, left).await
     }
 
     /// Removes a member, and returns a log index at which the change is in effect. Succeeds if the member is already
@@ -73,17 +72,17 @@ impl<RT: AsyncRuntime> Raft<RT> {
     pub async fn remove_member(&self, id: u64, limit: Duration) -> Result<u64, MembershipError> {
         let view = self.leader_view()?;
         if view.voters.contains(&id) {
-            let left: BTreeSet<u64> = view.voters.iter().copied().filter(|v| *v != id).collect_set();
+            let left: BTreeSet<u64> = view.voters.iter().copied().filter(|v| *v != id).collect();
             if left.is_empty() {
                 return Err(MembershipError::LastVoter);
             }
             self.check_quorum_kept(&view, &left)?;
-            return self.change(&view, ChangeMembers::RemoveVoters(compact::set([id])), false, limit).await;
+            return self.change(&view, ChangeMembers::RemoveVoters(BTreeSet::from([id])), false, limit).await;
         }
         if !view.nodes.contains_key(&id) {
             return Ok(view.last_log.unwrap_or_default());
         }
-        self.change(&view, ChangeMembers::RemoveNodes(compact::set([id])), true, limit).await
+        self.change(&view, ChangeMembers::RemoveNodes(BTreeSet::from([id])), true, limit).await
     }
 
     /// Changes a member's address, and returns a log index at which the change is in effect.
@@ -97,7 +96,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
             return Ok(view.last_log.unwrap_or_default());
         }
         let member = Member { addr, node_id: known.node_id.clone() };
-        self.change(&view, ChangeMembers::SetNodes(compact::map([(id, member)])), true, limit).await
+        self.change(&view, ChangeMembers::SetNodes(BTreeMap::from([(id, member)])), true, limit).await
     }
 
     /// Transfers leadership to the most up-to-date voter, waits for the new leader, and returns its ID.
@@ -171,7 +170,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
     pub fn lagging_members(&self) -> BTreeSet<u64> {
         let view = self.view();
         let others = view.nodes.keys().copied().filter(|_| view.role == Role::Leader);
-        others.filter(|id| !view.keeps_up(*id, self.config.unreachable_after)).collect_set()
+        others.filter(|id| !view.keeps_up(*id, self.config.unreachable_after)).collect()
     }
 
     fn leader_view(&self) -> Result<RaftView, MembershipError> {

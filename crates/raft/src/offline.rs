@@ -16,6 +16,7 @@ use openraft::storage::RaftLogStorage as _;
 use openraft::{EntryPayload, Membership, RaftLogReader as _};
 use openraft_rt_tokio::TokioRuntime;
 use seams::Disk;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -228,7 +229,7 @@ impl OfflineStorage {
         at: LogPosition,
         state: &Bytes,
     ) -> Result<(), OfflineError> {
-        let members = Membership::new(vec![compact::set([raft_id])], compact::map([(raft_id, me)]));
+        let members = Membership::new(vec![BTreeSet::from([raft_id])], BTreeMap::from([(raft_id, me)]));
         let members = members.map_err(|e| OfflineError::State(e.to_string()))?;
         let last_log_id = Some(at.log_id());
         let meta =

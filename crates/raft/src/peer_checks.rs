@@ -8,7 +8,6 @@ use crate::state_machine::StateMachine;
 use crate::types::{Member, decode, encode};
 use crate::view::RaftView;
 use bytes::Bytes;
-use compact::Collect;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -71,7 +70,7 @@ impl PeerChecks {
     /// Returns the members whose disks are hung.
     pub(crate) fn hung(&self, own_id: u64) -> BTreeSet<u64> {
         let own = self.disk.is_hung().then_some(own_id);
-        self.peers.lock().iter().filter(|(_, peer)| peer.disk.is_hung).map(|(id, _)| *id).chain(own).collect_set()
+        self.peers.lock().iter().filter(|(_, peer)| peer.disk.is_hung).map(|(id, _)| *id).chain(own).collect()
     }
 
     /// Answers a report. It records nothing about the sender, which may be a clone of the member that it names.

@@ -4,7 +4,6 @@
 use crate::disk_full::DiskFull;
 use crate::types::{Snapshot, SnapshotMeta, decode, encode};
 use bytes::Bytes;
-use compact::Sort;
 use openraft_rt::AsyncRuntime;
 use seams::Disk;
 use std::io;
@@ -131,7 +130,7 @@ impl SnapshotFiles {
     async fn files(&self) -> io::Result<Vec<PathBuf>> {
         let is_snapshot = |p: &PathBuf| p.extension().is_some_and(|e| e == "snapshot");
         let mut files: Vec<PathBuf> = self.disk.list(&self.dir).await?.into_iter().filter(is_snapshot).collect();
-        files.sort_compact();
+        files.sort();
         Ok(files)
     }
 }

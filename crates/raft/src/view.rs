@@ -2,7 +2,6 @@
 
 use crate::adaptive_clock::AdaptiveInstant;
 use crate::types::{LogId, Member, StoredMembership, TypeConfig};
-use compact::Collect;
 use openraft::errors::Fatal;
 use openraft::{RaftMetrics, ServerState};
 use openraft_rt::AsyncRuntime;
@@ -160,9 +159,9 @@ impl RaftView {
             last_log: m.last_log_index,
             snapshot: m.snapshot.map(|id| id.index),
             purged: m.purged.map(|id| id.index),
-            voters: membership.voter_ids().collect_set(),
-            learners: membership.non_write_voter_ids().collect_set(),
-            nodes: membership.nodes().map(|(id, node)| (*id, node.clone())).collect_map(),
+            voters: membership.voter_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
+            nodes: membership.nodes().map(|(id, node)| (*id, node.clone())).collect(),
             followers: followers(m, stalls, now),
             hung: BTreeSet::new(),
             quorum_silent_for: m.last_quorum_acked.as_ref().map(|at| now.running_since(at)),

@@ -4,7 +4,6 @@ use crate::error::{Cause, Error};
 use crate::process::{Session, Settings};
 use crate::snapshot::{BYTES, IMAGES, PRELIMINARY, STATE, Snapshot};
 use crate::{IDS_MAX, Restic, clean_cache, on_directory, reserve, run_with_lock, snapshots};
-use compact::Collect;
 use model::{BackupRepository, BackupRetention, ClusterId, Expiry, Timestamp, VolumeFailure};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -98,7 +97,7 @@ fn expired_states(all: &[Snapshot], retention: BackupRetention, now: Timestamp) 
         );
         return Vec::new();
     }
-    let times: BTreeSet<Timestamp> = states().map(Snapshot::time).collect_set();
+    let times: BTreeSet<Timestamp> = states().map(Snapshot::time).collect();
     let mut kept = retention.kept(&times);
     // The state with the secrets for a point is saved at its start. Releases up to 0.6.0 saved it afterward.
     for backup in all.iter().filter(|snapshot| snapshot.has_volumes()) {

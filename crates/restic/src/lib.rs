@@ -28,7 +28,6 @@ mod version;
 pub use upload::{Parent, SaveError, Survey, Upload};
 
 use backend::MemoryFile;
-use compact::Collect;
 use error::{Cause, Error};
 use model::{BackupInfo, BackupRepository, ClusterId, Timestamp, VolumeFailure, VolumeName};
 use process::{Session, Settings};
@@ -292,7 +291,7 @@ async fn try_clean_cache(session: &Session) -> Result<(), Error> {
         return Ok(());
     }
     let all = Snapshot::parse_list(&session.run(&["snapshots", "--json", "--no-lock"], Settings::default()).await?)?;
-    let existing: BTreeSet<String> = all.into_iter().map(|snapshot| snapshot.id).collect_set();
+    let existing: BTreeSet<String> = all.into_iter().map(|snapshot| snapshot.id).collect();
     on_directory("clean up", session.cache_dir(), move |dir| cache::clean_up(dir, &existing)).await
 }
 

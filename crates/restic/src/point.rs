@@ -9,7 +9,6 @@ use crate::process::{Session, Settings};
 use crate::sandbox::Place;
 use crate::snapshot::{APPARENT_BYTES, BYTES, EMPTY, POINT, Snapshot, VOLUME, escape, unescape_text};
 use crate::{Restic, clean_cache, directory, on_directory, probe, snapshots, version};
-use compact::Collect;
 use model::{BackupInfo, BackupPoint, BackupRepository, PointLabel, VolumeFailure, VolumeName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -51,20 +50,23 @@ impl Snapshot {
         let info = self.info(if is_sparse { BYTES } else { APPARENT_BYTES });
         let name = |text: &str| unescape_text(text)?.parse::<VolumeName>().ok();
         if !self.has(POINT) {
-            let volumes =
-                self.values(VOLUME).filter_map(name).map(|name| (name, (info.bytes, info.files))).collect_map();
+            let volumes = self
+                .values(VOLUME)
+                .filter_map(name)
+                .map(|name| (name, (info.bytes, info.files)))
+                .collect::<BTreeMap<_, _>>();
             return BackupPoint { info, volumes, label: PointLabel::default() };
         }
         let volume = |text: &str| {
             let [own, bytes, apparent, files] = Vec::from_iter(text.split(':'))[..] else { return None };
             Some((name(own)?, (if is_sparse { bytes } else { apparent }.parse().ok(), files.parse().ok()?)))
         };
-        let volumes: BTreeMap<VolumeName, (Option<u64>, u64)> = self.values(DATA).filter_map(volume).collect_map();
+        let volumes: BTreeMap<VolumeName, (Option<u64>, u64)> = self.values(DATA).filter_map(volume).collect();
         let bytes = volumes.values().try_fold(0, |sum: u64, (bytes, _)| Some(sum.saturating_add((*bytes)?)));
         let label = PointLabel {
             stack: self.values(STACK).find_map(unescape_text),
             version: self.number(VERSION).unwrap_or(0),
-            missing: self.values(MISSING).filter_map(unescape_text).collect_set(),
+            missing: self.values(MISSING).filter_map(unescape_text).collect(),
         };
         BackupPoint { info: BackupInfo { bytes, ..info }, volumes, label }
     }

@@ -5,7 +5,6 @@
 //! it. Each command therefore gets its own root directory, in a private mount namespace. That root has the system's
 //! programs and network settings, the cache, the repository and the volume, and neither `/proc` nor usable devices.
 
-use compact::Sort;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{self, MountFlags, MountPropagationFlags};
@@ -86,7 +85,7 @@ impl Sandbox {
         let mut paths = Vec::from_iter(paths.into_iter().map(|(path, access)| (path.clone(), path, access)));
         paths.extend(self.dirs.iter().cloned());
         // A parent would hide a child that was mounted before it.
-        paths.sort_compact_by(|a, b| a.0.cmp(&b.0));
+        paths.sort_by(|a, b| a.0.cmp(&b.0));
         let open = |path: &Path| rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
         let sources = paths.iter().map(|(_, path, _)| open(path).map_err(|error| at(path, error.into())));
         let sources = sources.collect::<io::Result<Vec<_>>>()?;
@@ -139,7 +138,7 @@ fn system_paths() -> Vec<PathBuf> {
     paths.retain(|path| {
         path.is_absolute() && path.parent().is_some() && path.components().all(|part| part != Component::ParentDir)
     });
-    paths.sort_compact();
+    paths.sort();
     paths.dedup_by(|path, earlier| path.starts_with(earlier));
     paths
 }

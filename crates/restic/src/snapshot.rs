@@ -4,7 +4,6 @@ mod state;
 
 use crate::directory::Root;
 use crate::error::{Cause, Error};
-use compact::Collect;
 use model::{BackupInfo, Timestamp};
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -66,7 +65,7 @@ impl Snapshot {
         let list = serde_json::from_str::<Option<Vec<Snapshot>>>(json).map_err(|error| unexpected(&error))?;
         let mut list = list.unwrap_or_default();
         list.sort_by_cached_key(|snapshot| (snapshot.time(), snapshot.number::<i64>(SYNCED)));
-        let confirmed: BTreeSet<String> = list.iter().flat_map(|s| s.values(CONFIRMS)).map(str::to_owned).collect_set();
+        let confirmed: BTreeSet<String> = list.iter().flat_map(|s| s.values(CONFIRMS)).map(str::to_owned).collect();
         for snapshot in &mut list {
             snapshot.is_complete = !snapshot.has(PRELIMINARY)
                 || confirmed.contains(&snapshot.id)

@@ -10,7 +10,6 @@ use crate::probes::{ProbeRound, routes_of};
 use crate::reruns::Reruns;
 use crate::route_check::routes_that_passed;
 use crate::verdict::judge;
-use compact::Collect;
 use control::change::service;
 use control::change::service::with_new_run;
 use control::change::stack_copy::is_in_stack;
@@ -99,7 +98,7 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
     };
     let assessor = Assessor::new(before, &rollout, now);
     let failing = services_of(before, stack).filter(|old| assessor.is_failing(old)).map(|old| old.spec.name.clone());
-    let failing = failing.collect_set();
+    let failing = failing.collect::<BTreeSet<_>>();
     rollout.restore.iter_mut().for_each(|point| point.failing.clone_from(&failing));
     let is_same_version = (all.latest.version, all.latest.record_version) == (request.version, record.data_version);
     let was_active = all.active_state().is_some();
@@ -166,7 +165,7 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
     };
     let deployed = services_of(after, stack).filter(|service| request.services.contains_key(&service.spec.name));
     let others = deployed.filter(|service| !judged.contains_key(&service.spec.name));
-    let watched = others.map(|service| (service.spec.name.clone(), service.spec_version)).collect_map();
+    let watched = others.map(|service| (service.spec.name.clone(), service.spec_version)).collect::<BTreeMap<_, _>>();
     all.routes = request.answers.update(&all.routes, &rollout.answered);
     all.latest = Rollout { services: judged, watched, ..rollout };
     tx.update(Config { rollouts: Some(Arc::new(all)), ..Config::clone(&record) });
@@ -229,7 +228,7 @@ fn take_over(
     };
     rollout.is_unproven = true;
     rollout.services =
-        changed().filter(|(name, _)| is_untouched(name)).map(|(name, change)| (name.clone(), *change)).collect_map();
+        changed().filter(|(name, _)| is_untouched(name)).map(|(name, change)| (name.clone(), *change)).collect();
     let own = std::mem::replace(&mut rollout.restore, previous.restore.clone());
     if active.is_some() {
         rollout.answered.extend(previous.answered.iter().cloned());
@@ -253,7 +252,7 @@ fn add_changes(before: &Snapshot, after: &Snapshot, stack: &str, rollout: &mut R
     let mut new_data = BTreeSet::new();
     // An update of data can also concern an external secret or config.
     let used = services_of(after, stack).flat_map(|service| service.spec.task.dependencies());
-    let all = used.chain(data_of(after, stack).map(|own| own.id)).collect_set();
+    let all = used.chain(data_of(after, stack).map(|own| own.id)).collect::<BTreeSet<_>>();
     for new in all.iter().filter_map(|id| after.dependency(id)) {
         let Some(old) = before.dependency(&new.id).filter(|old| old.data_version != new.data_version) else { continue };
         match restore.data.iter_mut().find(|(good, _)| good.of == new.id) {
@@ -263,8 +262,10 @@ fn add_changes(before: &Snapshot, after: &Snapshot, stack: &str, rollout: &mut R
         new_data.insert(new.id);
     }
     let mut is_changed = !new_data.is_empty();
-    for name in
-        services_of(before, stack).chain(services_of(after, stack)).map(|service| &service.spec.name).collect_set()
+    for name in services_of(before, stack)
+        .chain(services_of(after, stack))
+        .map(|service| &service.spec.name)
+        .collect::<BTreeSet<_>>()
     {
         let (old, new) = (before.service_named(name), after.service_named(name));
         let is_same = old.zip(new).is_some_and(|(old, new)| {
@@ -297,7 +298,8 @@ fn mark_services(
     tx: &mut Transaction,
 ) -> BTreeMap<ServiceName, ServiceChange> {
     let (assessor, mut judged) = (Assessor::new(after, rollout, tx.at), BTreeMap::new());
-    let dependencies = services_of(after, request.stack).flat_map(|service| service.spec.after.keys()).collect_set();
+    let dependencies =
+        services_of(after, request.stack).flat_map(|service| service.spec.after.keys()).collect::<BTreeSet<_>>();
     let has_reruns = request.policy.follows_compose && request.restores.is_none() && !request.is_partial;
     let reruns = Reruns::new(before, after, request.stack);
     let routes = if rollout.answered.is_empty() { Vec::new() } else { routes_of(after, request.stack) };

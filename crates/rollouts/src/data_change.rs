@@ -3,7 +3,6 @@
 //! The nodes compare the files' modification times with the end of the old task. Whatever they cannot tell counts as
 //! changed.
 
-use compact::Collect;
 use model::{
     DataChangeQuery, MountKind, NodeId, RestorePoint, Service, ServiceName, ServiceSpec, Task, TaskCause, TaskSpec,
     TaskState, Timestamp,
@@ -44,7 +43,7 @@ pub(crate) fn may_have_started(task: &Task) -> bool {
 
 /// Returns the named volumes and the host paths to which a task can write data.
 pub(crate) fn written_sources(spec: &TaskSpec) -> BTreeSet<&str> {
-    spec.written_sources().filter(|source| !source.is_empty()).collect_set()
+    spec.written_sources().filter(|source| !source.is_empty()).collect()
 }
 
 /// Returns true if the task can write to data that existed before it. New anonymous volumes have none: only a rollback
@@ -99,7 +98,7 @@ pub(crate) fn new_handovers(state: &Snapshot, point: &RestorePoint) -> BTreeMap<
         });
         Some((name.clone(), if has_overlapped { point.at } else { first }))
     });
-    ended.collect_map()
+    ended.collect()
 }
 
 /// Adds a task's data to the question for its node. Returns `None` if the node could not give a reliable answer.
@@ -108,10 +107,10 @@ fn add_task(task: &Task, queries: &mut BTreeMap<NodeId, DataChangeQuery>, now: T
         || task.status.state.is_terminal()
         || task.has_started() && now.since(task.meta.created_at.max(task.status.at)) >= FIRST_WRITE_TIME;
     let node = task.node_id.as_ref().filter(|_| has_had_time)?;
-    let local = task.local_mounts().filter(|mount| !mount.read_only).map(|mount| mount.name).collect_set();
+    let local = task.local_mounts().filter(|mount| !mount.read_only).map(|mount| mount.name).collect::<BTreeSet<_>>();
     let kept = task.data().kept_volumes.values().filter(|name| local.contains(name)).count();
     let named = task.spec.mounts().iter().filter(|mount| mount.kind == MountKind::Volume && !mount.read_only);
-    let named = named.map(|mount| &mount.source).filter(|source| !source.is_empty()).collect_set();
+    let named = named.map(|mount| &mount.source).filter(|source| !source.is_empty()).collect::<BTreeSet<_>>();
     if local.len() < named.len() + kept {
         return None;
     }
@@ -140,8 +139,8 @@ impl DataPlan {
     /// Combines the responses, which are in the order of the calls. A call that failed has none.
     pub fn finish(self, responses: &[Option<bool>], now: Timestamp) -> DataRound {
         let changed = self.services.iter().zip(responses).filter(|(_, has_changed)| **has_changed != Some(false));
-        let changed = changed.map(|(name, _)| name).collect_set();
-        let unchanged = self.services.iter().filter(|name| !changed.contains(name)).cloned().collect_set();
+        let changed = changed.map(|(name, _)| name).collect::<BTreeSet<_>>();
+        let unchanged = self.services.iter().filter(|name| !changed.contains(name)).cloned().collect::<BTreeSet<_>>();
         DataRound { index: self.index, ended_at: now, unchanged }
     }
 }

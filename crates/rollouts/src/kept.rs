@@ -10,9 +10,9 @@
 //! Before these, a service that another command has changed is always kept.
 
 use crate::data_change::{may_have_started, possible_converters, written_sources};
-use compact::Collect;
 use control::setup_service::may_finish;
 use model::{KeptReason, RestorePoint, Service, ServiceName, ServiceSpec, Task, TaskState};
+use std::collections::BTreeMap;
 use store::Snapshot;
 
 const RULES: [fn(&Return<'_>) -> Option<KeptReason>; 4] =
@@ -82,8 +82,9 @@ fn data_may_be_converted(own: &Return<'_>) -> Option<KeptReason> {
 /// Returns each new service that may have converted the data of a pruned one, and that pruned service.
 pub(crate) fn renamed_writers<'p>(state: &Snapshot, point: &'p RestorePoint) -> Vec<(&'p ServiceName, KeptReason)> {
     let pruned = point.services.values().flatten().filter(|good| state.service_named(&good.name).is_none());
-    let owners =
-        pruned.flat_map(|good| written_sources(&good.task).into_iter().map(move |source| (source, good))).collect_map();
+    let owners = pruned
+        .flat_map(|good| written_sources(&good.task).into_iter().map(move |source| (source, good)))
+        .collect::<BTreeMap<_, _>>();
     let mut staying = Vec::new();
     for name in point.services.iter().filter(|(_, good)| good.is_none()).map(|(name, _)| name) {
         let Some(new) = state.service_named(name) else { continue };

@@ -7,7 +7,6 @@ use crate::data_change::{has_data, is_other_image, possible_converters};
 
 use crate::kept::Return;
 use crate::phase::Phase;
-use compact::Collect;
 use control::change::stop::services_of;
 use model::{KeptReason, RolloutFailure, STACK_LABEL, Service, ServiceName, ServiceSpec, Task, TaskState};
 use std::collections::BTreeMap;
@@ -22,7 +21,7 @@ pub(crate) fn replaced_specs(before: &Snapshot, after: &Snapshot, stack: &str) -
             after.service(&old.id).is_some_and(|new| is_other_image(&new.spec.task, &old.effective_spec().task));
         is_replaced && !old.spec.mode.is_job() && has_data()
     });
-    replaced.map(|old| (old.spec.name.clone(), old.effective_spec().clone())).collect_map()
+    replaced.map(|old| (old.spec.name.clone(), old.effective_spec().clone())).collect()
 }
 
 /// Returns the services whose earlier images have failed in a rollback that ended with `failures`, each with its newer

@@ -1,6 +1,5 @@
 //! Plans the probes of a stack's routes, and keeps their results in the stack's record.
 
-use compact::Collect;
 use control::change::stack_copy::is_in_stack;
 use control::inactivity::Inactivity;
 use control::routing;
@@ -56,8 +55,12 @@ pub(crate) fn routes_of<'a>(state: &'a Snapshot, stack: &str) -> Vec<(&'a Servic
     // Traefik labels can use the middlewares of any other service.
     let needs_others = state.services().any(|service| is_own(service) && service.spec.has_traefik_routes);
     // A redirect can lead to a path that another stack serves.
-    let hosts =
-        state.services().filter(|s| is_own(s)).flat_map(|s| &s.spec.routes).map(|route| &route.host).collect_set();
+    let hosts = state
+        .services()
+        .filter(|s| is_own(s))
+        .flat_map(|s| &s.spec.routes)
+        .map(|route| &route.host)
+        .collect::<BTreeSet<_>>();
     let is_related = |other: &Service| {
         needs_others && other.spec.has_traefik_routes
             || other.spec.routes.iter().any(|route| hosts.contains(&route.host))
@@ -170,7 +173,7 @@ impl ProbeRound {
     /// Returns the records with the results of this round. One page instead of another is no change, so a route that
     /// works causes no write.
     pub(crate) fn update(&self, records: &[RouteRecord], answered_before: &BTreeSet<RouteId>) -> Vec<RouteRecord> {
-        let known = records.iter().map(|record| (&record.id, record)).collect_map();
+        let known = records.iter().map(|record| (&record.id, record)).collect::<BTreeMap<_, _>>();
         let kind = |answer: Option<RouteAnswer>| answer.map(|answer| Some(answer).filter(|answer| !answer.is_page()));
         let updated = self.answers.iter().filter_map(|(id, &answer)| {
             let is_answer = answer.is_some_and(RouteAnswer::is_answer);

@@ -5,7 +5,6 @@ use crate::data_change::may_have_started;
 use crate::defaults::{require_answers, require_ports};
 use crate::kept::{Return, renamed_writers};
 use crate::probes::routes_of;
-use compact::Collect;
 use control::change::secret::{self, SecretUpdate};
 use control::change::service;
 use control::change::stop::services_of;
@@ -59,14 +58,15 @@ impl<'a> Restoration<'a> {
             None => Some((name, KeptReason::Unavailable)),
         });
         let renamed = renamed_writers(state, point).into_iter().filter(|_| !rollout.is_manual_rollback);
-        let staying: BTreeMap<&ServiceName, KeptReason> = staying.chain(renamed).collect_map();
+        let staying: BTreeMap<&ServiceName, KeptReason> = staying.chain(renamed).collect();
         own.kept.extend(staying.iter().map(|(name, reason)| (name.to_string(), *reason)));
         for (good, written) in &point.data {
             let id = (&good.of).into();
             let users = state.services_referencing(&id).map(|service| staying.contains_key(&service.spec.name));
             own.restore_data(good, *written, users.min().unwrap_or(false));
         }
-        let dependencies = services_of(state, stack).flat_map(|service| service.spec.after.keys()).collect_set();
+        let dependencies =
+            services_of(state, stack).flat_map(|service| service.spec.after.keys()).collect::<BTreeSet<_>>();
         let returning = point.services.iter().filter(|(name, _)| !staying.contains_key(name));
         // A removed service comes last, when the others have released its ports.
         let (present, removed): (Vec<_>, Vec<_>) = returning.partition(|(name, _)| state.service_named(name).is_some());

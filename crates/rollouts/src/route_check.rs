@@ -14,7 +14,6 @@
 use crate::assess::Assessor;
 use crate::judged::{Judged, PATIENCE, loading_until, running_since};
 use crate::probes::{ProbeRound, probed_task, routes_of};
-use compact::Collect;
 use control::change::stop::services_of;
 use control::traffic_ports::serving_tasks;
 use diagnostics::route_state::{RouteEvidence, RouteState};
@@ -73,13 +72,13 @@ pub(crate) fn routes_that_passed(
     retired: &BTreeMap<ServiceName, ServiceId>,
     test: fn(RouteAnswer) -> bool,
 ) -> BTreeSet<RouteId> {
-    let mut answered = round.routes_with(test).cloned().collect_set();
+    let mut answered = round.routes_with(test).cloned().collect::<BTreeSet<_>>();
     if answered.is_empty() {
         return answered;
     }
     let new = routes_of(after, stack).into_iter().flat_map(|(_, routes)| routes).map(|(id, _)| id);
-    let new = new.filter(|id| !retired.contains_key(&id.service)).collect_set();
-    let urls = |ids: &mut dyn Iterator<Item = &RouteId>| ids.map(|id| id.url.clone()).collect_set();
+    let new = new.filter(|id| !retired.contains_key(&id.service)).collect::<BTreeSet<_>>();
+    let urls = |ids: &mut dyn Iterator<Item = &RouteId>| ids.map(|id| id.url.clone()).collect::<BTreeSet<_>>();
     let vacated = urls(&mut answered.difference(&new));
     let vacated = &vacated - &urls(&mut round.answers.keys().filter(|id| !answered.contains(id)));
     answered.extend(new.into_iter().filter(|id| !round.answers.contains_key(id) && vacated.contains(&id.url)));
@@ -129,7 +128,7 @@ impl<'a, 's> RouteCheck<'a, 's> {
         let is_stopping = |task: &Task| !task.should_run() || snapshot.service(&task.service_id).is_none();
         let running = snapshot.tasks().filter(|task| task.status.state == TaskState::Running);
         let servers = running.filter(|task| listens(task) && is_stopping(task) && is_replaced(task));
-        servers.map(|task| &task.service_name).collect_set()
+        servers.map(|task| &task.service_name).collect()
     }
 
     /// Names the changed services, unless the route's own service is one of them.

@@ -9,7 +9,6 @@ use crate::probes::{ProbePlan, ProbeRound};
 use crate::restore::{Restoration, is_current_data};
 use crate::verdict::{Judgment, Verdict, judge};
 use crate::{first_run, route_watch};
-use compact::Collect;
 use control::change::stop::services_of;
 use control::load::SharedLoad;
 use control::{STACK_RECORD_PREFIX, stack_record};
@@ -287,7 +286,7 @@ fn roll_back(
     let mut restoration =
         Restoration::build(state, stack, (latest, point, removed), &verdict.failures, unchanged, new_id, now);
     let answering = routes.iter().filter(|route| route.answer.is_some_and(RouteAnswer::is_answer));
-    restoration.keep_answering(stack, &answering.map(|route| &route.id).collect_set());
+    restoration.keep_answering(stack, &answering.map(|route| &route.id).collect::<BTreeSet<_>>());
     let Restoration { draft, restored, kept, .. } = restoration;
     if draft.steps().iter().all(Transaction::is_empty) {
         // All changes stay, so the stack is not rolled back.
@@ -317,7 +316,7 @@ fn roll_back(
         started_at: now,
         index: state.index(),
         // A service that was failing before cannot fail the rollback.
-        services: restored.into_iter().filter(|(name, _)| !point.failing.contains(name)).collect_map(),
+        services: restored.into_iter().filter(|(name, _)| !point.failing.contains(name)).collect(),
         is_unproven: false,
         restore: None,
         retired: Default::default(),

@@ -2,7 +2,6 @@
 //! value may be a credential.
 
 use crate::parsed::Labels;
-use compact::Collect;
 use saphyr_parser::{Event, Parser, ScalarStyle};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -156,7 +155,7 @@ fn mapping(children: Vec<Node>) -> Option<Node> {
             _ => return None,
         }
     }
-    let mut keys: BTreeSet<String> = entries.iter().map(|(key, _)| key.clone()).collect_set();
+    let mut keys: BTreeSet<String> = entries.iter().map(|(key, _)| key.clone()).collect();
     for node in merged {
         let Node::Map(more) = node else { return None };
         entries.extend(more.into_iter().filter(|(key, _)| keys.insert(key.clone())));

@@ -3,7 +3,6 @@
 use crate::document::flatten_config;
 use crate::parsed::Labels;
 use crate::values::split_list;
-use compact::Collect;
 use std::collections::BTreeSet;
 
 /// The label in which the parser stores the highest priority of the file's fallback routers. A fallback router has a
@@ -71,7 +70,7 @@ pub(crate) fn fallback_priority(file: &Labels) -> Option<i64> {
 /// pages, and fallback routers. Returns the highest priority of the fallback routers.
 fn check_routers(flat: &Labels, routers: &BTreeSet<FileRouter<'_>>) -> Result<Option<i64>, String> {
     let (pages, others): (Vec<_>, Vec<_>) = routers.iter().partition(|router| router.is_traefik_page(flat));
-    let page_rules: BTreeSet<&str> = pages.iter().map(|router| router.option(flat, "rule")).collect_set();
+    let page_rules: BTreeSet<&str> = pages.iter().map(|router| router.option(flat, "rule")).collect();
     let mut highest = None;
     for router in others {
         let has_no_backend = router.has_no_backend(flat);

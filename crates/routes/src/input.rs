@@ -5,7 +5,6 @@ use crate::copy_hosts::CopyHosts;
 use crate::forward_auth::Resolutions;
 use crate::parsed::Labels;
 use crate::values::parse_bool;
-use compact::Collect;
 use model::{NativeRoute, RouteLimits};
 use std::collections::BTreeMap;
 
@@ -93,9 +92,5 @@ pub(crate) fn is_traefik_enabled(labels: &Labels) -> bool {
 /// Returns the labels that begin with one of the lowercase `prefixes`, in any case.
 fn starting_with(labels: &Labels, prefixes: &[&str]) -> Labels {
     let is_match = |label: &str| prefixes.iter().any(|prefix| label.to_ascii_lowercase().starts_with(*prefix));
-    labels
-        .iter()
-        .filter(|(label, _)| is_match(label))
-        .map(|(label, value)| (label.clone(), value.clone()))
-        .collect_map()
+    labels.iter().filter(|(label, _)| is_match(label)).map(|(label, value)| (label.clone(), value.clone())).collect()
 }

@@ -12,7 +12,6 @@ use crate::tls::NamedTlsOptions;
 use crate::traefik_tcp::{self, TcpMiddlewares};
 use crate::users_file::UsersFiles;
 use crate::{ErrorBackend, MiddlewareChain, MiddlewareStep, Redirect, Route, native, traefik, traefik1};
-use compact::Collect;
 use labels::ROUTE_MIDDLEWARES;
 use model::{NativeRoute, RouteSettings};
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,7 +80,7 @@ pub fn has_routers(settings: &RouteSettings, labels: &Labels) -> bool {
 /// Returns the indexes of the services that provide the pages of an `errors` middleware. `file` is Traefik's dynamic
 /// configuration file, converted to labels.
 pub fn error_page_services(services: &[ServiceInput], file: &Labels) -> BTreeSet<usize> {
-    error_backends(services, file).values().map(|backend| backend.service).collect_set()
+    error_backends(services, file).values().map(|backend| backend.service).collect()
 }
 
 /// Finds the Traefik services that `errors` middlewares name. If several swarm services define the same Traefik
@@ -90,14 +89,14 @@ fn error_backends(services: &[ServiceInput], file: &Labels) -> BTreeMap<String, 
     let enabled = || services.iter().enumerate().filter(|(_, service)| is_traefik_enabled(&service.traefik));
     let labels = enabled().flat_map(|(_, service)| service.traefik.iter().chain(&service.inactive)).chain(file);
     let names = labels.filter(|(label, _)| has_suffix(label, ".errors.service"));
-    let mut names: BTreeSet<String> = names.filter_map(|(_, name)| local_name(name)).collect_set();
+    let mut names: BTreeSet<String> = names.filter_map(|(_, name)| local_name(name)).collect();
     if names.is_empty() {
         return BTreeMap::new();
     }
     let defined = enabled().flat_map(|(at, service)| {
         [traefik::backends(&service.traefik, at), traefik::backends(&service.backends, at)].concat()
     });
-    defined.filter(|(name, _)| names.remove(name)).collect_map()
+    defined.filter(|(name, _)| names.remove(name)).collect()
 }
 
 fn has_suffix(label: &str, suffix: &str) -> bool {

@@ -12,7 +12,6 @@ use crate::{
     Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, MiddlewareChain, MiddlewareStep, PathChange, Rate,
     Redirect, Rewrite, normal_path,
 };
-use compact::Collect;
 use model::RouteLimits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -126,7 +125,7 @@ impl Middlewares {
     /// The hosts in the addresses of the `forwardauth` middlewares.
     pub(crate) fn authenticator_hosts(self) -> BTreeSet<String> {
         let hosts = self.0.into_values().filter_map(|middleware| Some(middleware.auth?.service.host));
-        hosts.filter(|host| !host.is_empty()).collect_set()
+        hosts.filter(|host| !host.is_empty()).collect()
     }
 }
 

@@ -11,7 +11,6 @@ pub use held::HeldRoute;
 use crate::copy_hosts::CopyHosts;
 use crate::parsed::ParsedLabels;
 use crate::{Host, MiddlewareStep, Route, RouteRequest, RouteTls, Rule, TcpRoute, TlsOptions};
-use compact::Sort;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -76,7 +75,7 @@ impl RouteTable {
             table.copy_hosts = parsed.copy_hosts.unwrap_or(table.copy_hosts);
         }
         // Traefik does not define the order of routers with equal priority, so this table puts the stricter one first.
-        table.tcp_routes.sort_compact_by_key(|(_, route)| {
+        table.tcp_routes.sort_by_key(|(_, route)| {
             let checks = route.allow_lists.len() + route.tls.options.client_cas.len();
             Reverse((route.priority, !route.is_open, checks, route.is_active))
         });
@@ -106,7 +105,7 @@ impl RouteTable {
             self.tls_hosts.extend(strictest.map(|(at, _)| (host.clone(), at)));
             let by_wildcard = wildcard(host).and_then(|wildcard| named.get(&wildcard)).into_iter().flatten();
             let mut all: Vec<usize> = own.iter().chain(by_wildcard).chain(&self.any_host).copied().collect();
-            all.sort_compact();
+            all.sort();
             all.dedup();
             self.by_host.insert(host.clone(), all);
         }

@@ -2,7 +2,6 @@
 
 use crate::problem::{LabelProblem, Problem};
 use crate::values::{parse_bool, split_list};
-use compact::Collect;
 use model::Host;
 use std::collections::BTreeMap;
 
@@ -122,7 +121,9 @@ impl NamedTlsOptions {
             all.entry(name).or_default().insert(option, value);
         }
         NamedTlsOptions(
-            all.into_iter().map(|(name, values)| (name.to_owned(), TlsOptions::parse(name, &values))).collect_map(),
+            all.into_iter()
+                .map(|(name, values)| (name.to_owned(), TlsOptions::parse(name, &values)))
+                .collect::<BTreeMap<_, _>>(),
         )
     }
 

@@ -12,7 +12,6 @@ use crate::settings::SharedSettings;
 use crate::users_file::parse_users;
 use crate::values::{parse_bool, parse_entry_points, parse_port, parse_protocol, set_priority, split_list};
 use crate::{MiddlewareChain, MiddlewareStep, PathChange, Redirect, Route, Rule};
-use compact::Sort;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -98,7 +97,7 @@ fn route(name: &str, segment: &Segment<'_>, settings: &SharedSettings) -> (Optio
     }
     let middlewares = &mut route.middlewares;
     middlewares.steps.extend(middlewares.to_https.take().map(MiddlewareStep::RedirectToHttps));
-    middlewares.steps.sort_compact_by_key(position);
+    middlewares.steps.sort_by_key(position);
     // Routes on the same host need different default names for their sticky-session cookies. Derive the name from the
     // backend name, or from the rule if the backend has no name.
     let server = segment.get("backend").map_or(*rule_text, |(_, backend)| *backend);
@@ -253,7 +252,7 @@ pub(crate) fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, 
         rules.push(Rule::condition(name, &values)?);
     }
     // Sort the longest prefix first, because only the first matching prefix is stripped.
-    strip.sort_compact_by_key(|path: &String| Reverse(path.len()));
+    strip.sort_by_key(|path: &String| Reverse(path.len()));
     steps.extend((!strip.is_empty()).then_some(MiddlewareStep::Path(PathChange::Strip(strip))));
     Ok(Rule::All(rules).simplified())
 }

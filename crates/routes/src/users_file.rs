@@ -4,7 +4,6 @@
 
 use crate::problem::{Problem, Sensitive};
 use crate::values::split_list;
-use compact::Collect;
 use labels::HTPASSWD;
 use std::collections::BTreeMap;
 
@@ -58,7 +57,9 @@ impl UsersFiles {
                 .map(|users| users.into_iter().map(Sensitive::from).collect()),
             None => Ok(vec![Sensitive::from(id.as_str())]),
         };
-        UsersFiles(files.iter().map(|(name, id)| (name.clone(), id.clone().and_then(users))).collect_map())
+        UsersFiles(
+            files.iter().map(|(name, id)| (name.clone(), id.clone().and_then(users))).collect::<BTreeMap<_, _>>(),
+        )
     }
 
     pub(crate) fn users(&self, name: &str) -> Result<Vec<Sensitive>, String> {

@@ -7,7 +7,6 @@ use crate::forward_auth::{Resolution, Resolutions};
 use crate::input::{RouteInput, ServiceInput};
 use crate::parsed::Labels;
 use crate::values::split_list;
-use compact::Collect;
 use model::RouteLimits;
 use std::time::Duration;
 
@@ -72,9 +71,9 @@ pub fn decode<'a>(services: impl IntoIterator<Item = &'a Labels>) -> RouteInput 
         allows_any_host: first.contains_key(ANY_HOST),
         copy_hosts: CopyHosts {
             domain: first.get(COPY_DOMAIN).cloned().unwrap_or_default(),
-            stacks: split_list(first.get(COPIES).map_or("", String::as_str)).map(str::to_owned).collect_set(),
+            stacks: split_list(first.get(COPIES).map_or("", String::as_str)).map(str::to_owned).collect(),
         },
-        users_files: ids.chain(errors).collect_map(),
+        users_files: ids.chain(errors).collect(),
     }
 }
 
@@ -120,25 +119,22 @@ fn encode_resolutions(resolutions: &Resolutions) -> Labels {
         Resolution::Failed => Some((format!("{AUTHENTICATOR}{host}"), String::new())),
         Resolution::Service(name) => Some((format!("{AUTHENTICATOR}{host}"), name.clone())),
     });
-    labels.collect_map()
+    labels.collect()
 }
 
 fn decode_resolutions(labels: &Labels) -> Resolutions {
     let resolution = |name: String| if name.is_empty() { Resolution::Failed } else { Resolution::Service(name) };
-    under_prefix(labels, AUTHENTICATOR).into_iter().map(|(host, name)| (host, resolution(name))).collect_map()
+    under_prefix(labels, AUTHENTICATOR).into_iter().map(|(host, name)| (host, resolution(name))).collect()
 }
 
 /// Returns the labels that begin with `prefix`, without it.
 fn under_prefix(labels: &Labels, prefix: &str) -> Labels {
-    labels
-        .iter()
-        .filter_map(|(label, value)| Some((label.strip_prefix(prefix)?.to_owned(), value.clone())))
-        .collect_map()
+    labels.iter().filter_map(|(label, value)| Some((label.strip_prefix(prefix)?.to_owned(), value.clone()))).collect()
 }
 
 /// Prepends `prefix` to each label.
 fn with_prefix(labels: &Labels, prefix: &str) -> Labels {
-    labels.iter().map(|(label, value)| (format!("{prefix}{label}"), value.clone())).collect_map()
+    labels.iter().map(|(label, value)| (format!("{prefix}{label}"), value.clone())).collect()
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 use crate::aead::{self, Cipher, DecryptError, Framing, KeyId};
 use crate::{Key, key_file::DataKey};
 use bytes::Bytes;
-use compact::Collect;
 use parking_lot::RwLock;
 use seams::Rand;
 use std::borrow::Cow;
@@ -86,7 +85,7 @@ impl fmt::Debug for Keyring {
 
 impl Ring {
     fn from_keys(keys: &[DataKey]) -> Ring {
-        let ciphers: BTreeMap<_, _> = keys.iter().map(|k| (k.id, Arc::new(k.key.cipher()))).collect_map();
+        let ciphers: BTreeMap<_, _> = keys.iter().map(|k| (k.id, Arc::new(k.key.cipher()))).collect();
         let current = ciphers.last_key_value().map(|(id, _)| *id).expect("a key file holds at least one key");
         Ring { current, ciphers }
     }

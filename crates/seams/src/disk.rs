@@ -2,7 +2,6 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use compact::Sort;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -87,7 +86,7 @@ impl Disk for FileDisk {
                 return Ok(Vec::new());
             };
             let mut paths = entries.map(|e| e.map(|e| e.path())).collect::<io::Result<Vec<_>>>()?;
-            paths.sort_compact();
+            paths.sort();
             Ok(paths)
         })
         .await

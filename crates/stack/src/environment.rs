@@ -8,7 +8,6 @@ use crate::include_scope;
 use crate::key_path::shortened;
 use crate::loader::{Loader, cannot_read};
 use crate::tree::{Entry, Location, Node, Value};
-use compact::Collect;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -45,7 +44,7 @@ pub(crate) fn resolve(service: &mut Node, key: &str, dialect: Dialect, loader: &
     let mut variables = MergedVariables::default();
     if let Some(files) = files {
         let texts = own.iter().filter_map(|entry| Some((entry.key.clone(), entry.node.value.text()?)));
-        let mut known = EnvFileScope { own: texts.collect_map(), earlier: BTreeMap::new() };
+        let mut known = EnvFileScope { own: texts.collect(), earlier: BTreeMap::new() };
         for file in env_file_entries(&files, &format!("{key}.env_file"), loader) {
             include_scope::with_defaults_of(file.item, loader, |loader| {
                 read(&file, &format!("{key}.env_file"), loader, &mut known, &mut variables);

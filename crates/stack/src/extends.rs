@@ -23,7 +23,7 @@ pub(crate) fn resolve(document: &mut Document, loader: &mut Loader<'_>) {
         return;
     }
     let own = Rc::new(ServiceIndex::of(document.clone()));
-    let mut resolver = ExtendsResolver { known: compact::map([(String::new(), Some(own))]), loader };
+    let mut resolver = ExtendsResolver { known: BTreeMap::from([(String::new(), Some(own))]), loader };
     let Some(Value::Map(services)) = document.tree.get_mut("services").map(|node| &mut node.value) else { return };
     for service in services.iter_mut().filter(|service| extends(&service.node)) {
         if resolver.loader.is_stopped() {

@@ -6,7 +6,6 @@ use crate::paths::join;
 use crate::scalar::flag;
 use crate::secret_use::COMMAND_KEY;
 use crate::tree::{Entry, Node, Value};
-use compact::Collect;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Keys whose list is treated as a single value: a later file replaces the list instead of appending to it.
@@ -82,7 +81,7 @@ pub(crate) fn merge_cost(base: &Node, over: &Node) -> usize {
     const LOOKUP: usize = 8;
     match (&base.value, &over.value) {
         (Value::Map(base), Value::Map(over)) => {
-            let base: BTreeMap<&str, &Node> = base.iter().map(|entry| (entry.key.as_str(), &entry.node)).collect_map();
+            let base: BTreeMap<&str, &Node> = base.iter().map(|entry| (entry.key.as_str(), &entry.node)).collect();
             let shared = over.iter().filter_map(|entry| Some(merge_cost(base.get(entry.key.as_str())?, &entry.node)));
             let keys = base.keys().copied().chain(over.iter().map(|entry| entry.key.as_str()));
             keys.map(|key| LOOKUP + key.len() / LOOKUP).chain(shared).sum()
@@ -108,7 +107,7 @@ fn merge_maps(mut base: Vec<Entry>, over: Vec<Entry>, key_path: &KeyPath<'_>) ->
         }
     }
     let mut positions: BTreeMap<String, usize> =
-        base.iter().enumerate().map(|(at, entry)| (entry.key.clone(), at)).collect_map();
+        base.iter().enumerate().map(|(at, entry)| (entry.key.clone(), at)).collect();
     for entry in over {
         let Some(at) = positions.get(&entry.key).copied() else {
             positions.insert(entry.key.clone(), base.len());
@@ -125,8 +124,8 @@ fn merge_maps(mut base: Vec<Entry>, over: Vec<Entry>, key_path: &KeyPath<'_>) ->
 /// Appends the items of `over` to `base`. If two items have the same `identity`, such as the same port, the new item
 /// replaces the old one instead.
 fn merge_lists(mut base: Vec<Node>, over: Vec<Node>, key_path: &KeyPath<'_>) -> Vec<Node> {
-    let known: BTreeSet<String> = base.iter().map(fingerprint).collect_set();
-    let kept: BTreeSet<String> = over.iter().map(fingerprint).collect_set();
+    let known: BTreeSet<String> = base.iter().map(fingerprint).collect();
+    let kept: BTreeSet<String> = over.iter().map(fingerprint).collect();
     let mut positions: BTreeMap<String, VecDeque<usize>> = BTreeMap::new();
     for (at, item) in base.iter().enumerate() {
         if let Some(identity) = identity(item, key_path).filter(|_| !kept.contains(&fingerprint(item))) {
@@ -176,7 +175,7 @@ fn write_fingerprint(node: &Node, out: &mut String) {
         }
         Value::Map(entries) => {
             out.push('{');
-            for (key, node) in entries.iter().map(|entry| (&entry.key, &entry.node)).collect_map() {
+            for (key, node) in entries.iter().map(|entry| (&entry.key, &entry.node)).collect::<BTreeMap<_, _>>() {
                 write_text(key, out);
                 write_fingerprint(node, out);
             }

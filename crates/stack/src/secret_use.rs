@@ -2,7 +2,6 @@
 //! the swarm.
 
 use crate::tree::{Entry, Node, Value};
-use compact::Collect;
 use std::collections::BTreeSet;
 
 /// The start of an environment variable's value that names a secret.
@@ -46,5 +45,5 @@ fn entries<'a>(node: &'a Node, key: &str) -> &'a [Entry] {
 /// Returns the secrets that these sections list under `secrets`, in short or long syntax.
 fn sources<'a>(sections: impl Iterator<Item = &'a Node>) -> BTreeSet<String> {
     let references = sections.filter_map(|section| section.get("secrets")).flat_map(Node::items);
-    references.filter_map(|reference| reference.get("source").unwrap_or(reference).value.text()).collect_set()
+    references.filter_map(|reference| reference.get("source").unwrap_or(reference).value.text()).collect()
 }

@@ -6,7 +6,6 @@ use crate::environment;
 use crate::file_source::PROJECT_NAME;
 use crate::loader::{Loader, cannot_read, is_absent};
 use crate::tree::{Diagnostic, Location, Node};
-use compact::Collect;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The file names to try if the user specifies no Compose file, in order of preference.
@@ -128,8 +127,8 @@ fn find_default_file(loader: &mut Loader<'_>) -> Option<Source> {
 /// Returns the active profiles. As in Compose, `--profile` replaces `COMPOSE_PROFILES`.
 pub(crate) fn profiles(flags: &[String], loader: &Loader<'_>) -> BTreeSet<String> {
     match setting(loader, "COMPOSE_PROFILES") {
-        Some(list) if flags.is_empty() => split(&list, ",").map(str::to_owned).collect_set(),
-        _ => flags.iter().cloned().collect_set(),
+        Some(list) if flags.is_empty() => split(&list, ",").map(str::to_owned).collect::<BTreeSet<_>>(),
+        _ => flags.iter().cloned().collect::<BTreeSet<_>>(),
     }
 }
 

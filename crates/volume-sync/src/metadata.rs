@@ -1,6 +1,5 @@
 //! Opens files without following links, and reads and writes their metadata and content.
 
-use compact::Sort;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd as _};
@@ -219,7 +218,7 @@ impl Handle {
         let length = list(&mut names).cannot("list the extended attributes")?;
         let mut names: Vec<_> = names[..length].split(|&byte| byte == 0).collect();
         names.retain(|name| !name.is_empty() && *name != SELINUX_LABEL);
-        names.sort_compact();
+        names.sort();
         for name in names {
             let length = match &self.proc_path {
                 Some(path) => fs::getxattr(path, name, &mut value[..]),

@@ -6,7 +6,6 @@ use std::fs;
 
 /// The crates, from the lowest layer to the highest. Each may depend on those before it.
 const LAYERS: &[&str] = &[
-    "compact",
     "seams",
     "text",
     "labels",

@@ -2,7 +2,6 @@
 
 use super::retry::{Failure, is_transient};
 use super::{AddressChange, Change, DnsClient, ZONE_REMEDY, alias_error, printable, query_value, record_type};
-use compact::Collect;
 use control::acme_credentials::CloudflareConfig;
 use http::{Request, request};
 use model::{ChallengeRecord, is_private_address};
@@ -67,7 +66,7 @@ pub(super) async fn addresses(
 ) -> Result<BTreeSet<IpAddr>, Failure> {
     let url = records_url(client, config, zone).await?;
     let records = address_records(client, config, &url, name).await?;
-    Ok(records.iter().map(|record| record.address).collect_set())
+    Ok(records.iter().map(|record| record.address).collect::<BTreeSet<_>>())
 }
 
 /// Deletes and creates records, and then corrects TTLs, which is the least urgent. A deletion waits for the new records
@@ -81,7 +80,7 @@ pub(super) async fn change_addresses(
 ) -> Result<(), Failure> {
     let (url, headers) = (records_url(client, config, zone).await?, &config.record_headers);
     let (records, ttl) = (address_records(client, config, &url, name).await?, change.ttl.as_secs());
-    let existing: BTreeSet<IpAddr> = records.iter().map(|record| record.address).collect_set();
+    let existing: BTreeSet<IpAddr> = records.iter().map(|record| record.address).collect();
     let is_proxied = records.iter().any(|record| record.is_proxied);
     let kept: Vec<&AddressRecord> = records.iter().filter(|record| change.keep.contains(&record.address)).collect();
     let is_dispensable = |record: &AddressRecord| {

@@ -8,7 +8,6 @@ use super::sigv4::signed_request;
 use super::{
     AddressChange, Change, DnsClient, POLL_INTERVAL, ZONE_REMEDY, alias_error, printable, query_value, record_type,
 };
-use compact::Collect;
 use control::acme_credentials::Route53Config;
 use http::Method;
 use model::ChallengeRecord;
@@ -61,7 +60,7 @@ pub(super) async fn addresses(
     let path = sets_path(client, config, zone).await?;
     let sets = record_sets(client, config, &path, name).await?;
     let values = address_sets(&sets, name)?.into_iter().flat_map(|set| elements(set, "Value"));
-    Ok(values.filter_map(|value| value.parse().ok()).collect_set())
+    Ok(values.filter_map(|value| value.parse().ok()).collect::<BTreeSet<_>>())
 }
 
 pub(super) async fn change_addresses(
@@ -141,8 +140,8 @@ fn address_changes(sets: &[String], name: &str, change: &AddressChange) -> Resul
         let current = sets.iter().copied().find(|set| element(set, "Type") == kind);
         let mut set = current.map_or_else(|| empty_set(name, kind, ttl), str::to_owned);
         let before = elements(current.unwrap_or_default(), "Value");
-        let existing: BTreeSet<IpAddr> = before.iter().filter_map(|value| value.parse().ok()).collect_set();
-        let keep: BTreeSet<IpAddr> = change.keep.iter().copied().filter(|ip| record_type(*ip) == kind).collect_set();
+        let existing: BTreeSet<IpAddr> = before.iter().filter_map(|value| value.parse().ok()).collect();
+        let keep: BTreeSet<IpAddr> = change.keep.iter().copied().filter(|ip| record_type(*ip) == kind).collect();
         let added: Vec<String> = keep.difference(&existing).map(IpAddr::to_string).collect();
         let mut values = before.clone();
         values.retain(|value| !value.parse::<IpAddr>().is_ok_and(|ip| change.removes(ip)));

@@ -1,6 +1,5 @@
 //! Signs Route 53 requests with AWS Signature Version 4.
 
-use compact::Sort;
 use control::acme_credentials::Route53Config;
 use http::{Method, Request, Uri, request};
 use ring::{digest, hmac};
@@ -30,7 +29,7 @@ pub(super) fn signed_request(
     let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
     let lines: String = headers.iter().flat_map(|(name, value)| [*name, ":", *value, "\n"]).collect();
     let mut query: Vec<&str> = url.query().unwrap_or_default().split('&').collect();
-    query.sort_compact_by_key(|&parameter| parameter.split_once('='));
+    query.sort_by_key(|&parameter| parameter.split_once('='));
     let canonical = format!("{method}\n{}\n{}\n{lines}\n{names}\n{}", url.path(), query.join("&"), sha256(body));
 
     // Compute a chain of HMACs in which each result is the key for the next. The first key is the secret. Signing each

@@ -3,7 +3,6 @@
 //! A load waits only for loads of at most twice its own size, so a large image never delays a small one. The exception
 //! is a disk without room for both.
 
-use compact::Collect;
 use images::{Layer, UnpackedSizes};
 use model::Digest;
 use parking_lot::Mutex;
@@ -50,7 +49,7 @@ pub(super) struct Turn<'a> {
 
 impl Load {
     pub(super) fn new(layers: &[Layer], is_exclusive: bool) -> Load {
-        let layers = layers.iter().map(|layer| (layer.diff_id.clone(), layer.blob.size)).collect_map();
+        let layers = layers.iter().map(|layer| (layer.diff_id.clone(), layer.blob.size)).collect::<BTreeMap<_, _>>();
         Load { layers, is_exclusive, pending_bytes: 0 }
     }
 

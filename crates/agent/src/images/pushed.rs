@@ -3,7 +3,6 @@
 
 use super::loads::{Load, Loads, Turn};
 use crate::disk;
-use compact::Sort;
 use engine::{Engine, EngineError};
 use futures::future::{Either, select, try_join_all};
 use images::{Downloader, ImageError, Manifest, UnpackedSizes};
@@ -150,7 +149,7 @@ async fn reusable_layers(engine: &dyn Engine, manifest: &Manifest, name: &str) -
         .filter(|other| other.starts_with(PUSHED_IMAGE_PREFIX) && !ImageReference::new(other).is_pinned())
         .collect();
     // Earlier versions of the same image are the most likely to share layers, so they come first.
-    candidates.sort_compact_by_key(|other| ImageReference::new(other).name() != ImageReference::new(name).name());
+    candidates.sort_by_key(|other| ImageReference::new(other).name() != ImageReference::new(name).name());
     candidates.truncate(MAX_CANDIDATES);
     // If the image was built on this node, Docker's classic image store already has it, with the digest of its config
     // as the image ID.

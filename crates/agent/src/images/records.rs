@@ -1,7 +1,6 @@
 //! Tracks the images that the swarm pulled, and decides which to remove. An image is removed after it has been unused
 //! for a grace period. This module does no I/O.
 
-use compact::Collect;
 use engine::ImageState;
 use model::{ImageReference, PUSHED_IMAGE_PREFIX, image_key};
 use serde::{Deserialize, Serialize};
@@ -51,8 +50,7 @@ impl Records {
     /// Converts the references that releases up to 0.3.0 saved as the engine spelled them.
     pub(super) fn normalized(mut self) -> Records {
         for record in self.0.values_mut() {
-            record.references =
-                record.references.iter().map(|name| ImageState::normalize_reference(name)).collect_set();
+            record.references = record.references.iter().map(|name| ImageState::normalize_reference(name)).collect();
         }
         self
     }
@@ -133,7 +131,7 @@ impl Records {
     pub(super) fn next_removal(&self, grace: Duration, is_under_pressure: bool, now: Instant) -> Option<String> {
         let grace = if is_under_pressure { grace.min(PRESSURE_GRACE_PERIOD) } else { grace };
         let in_use = self.0.values().filter(|record| record.unused_since.is_none());
-        let in_use: BTreeSet<&str> = in_use.flat_map(Record::repositories).collect_set();
+        let in_use: BTreeSet<&str> = in_use.flat_map(Record::repositories).collect();
         let due = self.0.iter().filter_map(|(id, record)| {
             let since = record.unused_since?;
             let is_replaced = record.repositories().any(|repository| in_use.contains(repository));

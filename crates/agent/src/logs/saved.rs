@@ -6,7 +6,6 @@
 use super::line;
 use super::lines::LogStream;
 use crate::AgentContext;
-use compact::{Collect, Sort};
 use engine::{EngineError, LogChunk, LogOptions};
 use futures::stream::{self, StreamExt as _};
 use model::{SavedLog, SavedLogsQuery, ServiceId, Task, TaskId, Timestamp};
@@ -241,7 +240,7 @@ async fn write(context: &AgentContext, log: &SavedLog, lines: Vec<proto::LogLine
 pub(crate) async fn list(context: &AgentContext, query: &SavedLogsQuery) -> Vec<SavedLog> {
     let complete = files(context).await.into_iter().filter(|file| file.is_complete);
     let mut logs: Vec<SavedLog> = complete.map(|file| file.log).filter(|log| query.selects(log)).collect();
-    logs.sort_compact_by_key(|log| Reverse(log.last_unix_ns));
+    logs.sort_by_key(|log| Reverse(log.last_unix_ns));
     logs.truncate(SavedLogsQuery::LOGS_MAX);
     logs
 }
@@ -252,7 +251,8 @@ pub(super) async fn read(context: &AgentContext, task: &TaskId) -> io::Result<Op
     let Some(compressed) = context.env.disk.read(&file.path).await? else { return Ok(None) };
     let encoded = zstd::bulk::decompress(&compressed, DECODED_BYTES_MAX)?;
     let lines = proto::LogBatch::decode(&encoded[..]).map_err(io::Error::other)?.lines;
-    let details = lines.first().map(|first| first.details.clone()).unwrap_or_default().into_iter().collect_map();
+    let details =
+        lines.first().map(|first| first.details.clone()).unwrap_or_default().into_iter().collect::<BTreeMap<_, _>>();
     let chunk = |l: proto::LogLine| LogChunk { stderr: l.stream == 2, at_unix_ns: l.at_unix_ns, data: l.data.into() };
     Ok(Some(SavedOutput { chunks: lines.into_iter().map(chunk).collect(), details }))
 }
@@ -278,7 +278,7 @@ async fn prune(context: &AgentContext) {
 /// Returns the files that exceed the limits. The service that takes the most space loses its oldest file first, so that
 /// a crash loop displaces only its own logs.
 fn surplus(mut files: Vec<LogFile>, now: Timestamp) -> Vec<LogFile> {
-    files.sort_compact_by_key(|file| file.saved_at);
+    files.sort_by_key(|file| file.saved_at);
     let mut surplus = Vec::new();
     let mut services: BTreeMap<ServiceId, (u64, VecDeque<LogFile>)> = BTreeMap::new();
     for file in files {
@@ -328,7 +328,7 @@ pub(crate) async fn forget_removed_services(
             changed.notified().await;
             continue;
         }
-        let services: BTreeSet<String> = files.iter().map(|file| file.log.service.to_string()).collect_set();
+        let services: BTreeSet<String> = files.iter().map(|file| file.log.service.to_string()).collect();
         let request =
             WatchServicesRequest { session_id: session_id.to_owned(), service_ids: services.into_iter().collect() };
         let watch = async { client.watch_services(request).await.ok()?.into_inner().message().await.ok().flatten() };
@@ -342,7 +342,7 @@ pub(crate) async fn forget_removed_services(
             response = watch => response,
             () = outdated => continue,
         };
-        let removed = response.unwrap_or_default().removed.into_iter().collect_set();
+        let removed = response.unwrap_or_default().removed.into_iter().collect::<BTreeSet<_>>();
         let mut has_deleted = false;
         for file in &files {
             if removed.contains(file.log.service.as_str()) {

@@ -3,7 +3,6 @@
 use super::{Runner, TaskDirective};
 use crate::step::TaskGoal;
 use crate::{AgentContext, collector, takeover};
-use compact::Collect;
 use engine::data_search::Locations;
 use engine::staging::ADOPTED_LABEL;
 use engine::{Engine, EngineError, ForeignSummary, linked_file};
@@ -52,11 +51,11 @@ pub(crate) async fn bind(
     // A volume operation has no mount. A task whose directory has become a file must wait.
     let may_be_file = mount.source.is_empty() || mount.volume_subpath == model::FILE_SUBPATH;
     let is_file = may_be_file
-        && engine.examine_paths(&compact::set([directory.to_owned()])).await.values().any(|found| found.is_file);
+        && engine.examine_paths(&BTreeSet::from([directory.to_owned()])).await.values().any(|found| found.is_file);
     let directory = &*if is_file { engine.link_file(directory).await? } else { directory.to_owned() };
     let place = engine.volume_place(name).await?;
     let current = place.as_ref().and_then(|place| place.directory.clone());
-    let paths: BTreeSet<String> = current.clone().into_iter().chain([directory.to_owned()]).collect_set();
+    let paths: BTreeSet<String> = current.clone().into_iter().chain([directory.to_owned()]).collect();
     let found = engine.examine_paths(&paths).await;
     let Some(wanted) = found.get(directory).filter(|found| !found.is_file) else {
         return Ok(Some(format!(
@@ -110,7 +109,7 @@ impl Runner {
     /// projects that the task replaces. `written` has the volumes and the host paths that the task writes to.
     pub(super) async fn take_over(&self, directive: &TaskDirective, written: &BTreeSet<String>) -> Option<String> {
         let (task, engine) = (&*directive.task, &*self.context.engine);
-        let mut projects: BTreeSet<String> = own_project(task).map(str::to_owned).into_iter().collect_set();
+        let mut projects: BTreeSet<String> = own_project(task).map(str::to_owned).into_iter().collect();
         if task.data().is_exclusive && !written.is_empty() {
             let writers = match compose_writers(engine, written).await {
                 Ok(writers) => writers,

@@ -3,7 +3,6 @@
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
-use compact::Collect;
 use engine::{ContainerPhase, EngineError, FileMount, FileSetId, HostFile};
 use model::{
     ContainerSpec, Data, DependencyFile, DependencyKind, PayloadId, Signal, Task, Template, TemplateContext,
@@ -37,7 +36,7 @@ impl TaskPayloads {
     /// Selects the task's payloads from those of the node.
     pub(crate) fn for_task(task: &Task, data: &BTreeMap<PayloadId, Data>, synced: bool) -> TaskPayloads {
         let needs = || task.spec.payloads();
-        let data = needs().filter_map(|id| data.get(&id).map(|d| (id, d.clone()))).collect_map();
+        let data = needs().filter_map(|id| data.get(&id).map(|d| (id, d.clone()))).collect::<BTreeMap<_, _>>();
         let any = task.spec.dependencies().next().is_some();
         TaskPayloads { data, complete: synced && any }
     }
@@ -51,10 +50,10 @@ fn version_note(task: &Task) -> String {
 
 /// Returns the signals to send to the container for its changed files. `before` is the previous version note.
 fn signals(before: &str, task: &Task) -> BTreeSet<Signal> {
-    let previous: BTreeSet<&str> = before.lines().collect_set();
+    let previous: BTreeSet<&str> = before.lines().collect();
     let files = task.spec.dependency_files();
     let changed = files.filter(|f| f.payload().is_some_and(|p| !previous.contains(p.to_string().as_str())));
-    changed.filter_map(|f| f.selection.signal.clone()).collect_set()
+    changed.filter_map(|f| f.selection.signal.clone()).collect()
 }
 
 /// Builds the task's files, or returns `None` while a payload is still pending. If `in_place` is true, the files on the

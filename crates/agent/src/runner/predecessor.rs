@@ -9,7 +9,6 @@
 
 use super::{Runner, TaskDirective, container_of, existing_data};
 use crate::{past_projects, step};
-use compact::Sort;
 use engine::{ContainerPhase, ContainerState, EngineError};
 use model::{ForeignContainer, Mount, MountKind, Task, TaskCause, TaskStatus};
 use seams::Backoff;
@@ -35,7 +34,7 @@ fn has_file_volume(task: &Task) -> bool {
 /// than the task that outlived it. A task may seem to end before its start, if a power cut has set the clock back.
 fn last_first(tasks: &mut Vec<Task>) {
     let end = |status: &TaskStatus| (!status.state.is_terminal(), status.running_at.max(Some(status.at)));
-    tasks.sort_compact_by_key(|task| Reverse(end(&task.status)));
+    tasks.sort_by_key(|task| Reverse(end(&task.status)));
     // Whatever the clock did, a task that has passed its container on is not the last.
     let turn = |task: &Task| Some((container_of(&task.status)?.to_owned(), task.status.container_turn()));
     let turns = Vec::from_iter(tasks.iter().filter_map(turn));

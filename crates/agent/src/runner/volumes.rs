@@ -9,7 +9,6 @@
 
 use super::{Runner, TaskDirective, existing_data};
 use crate::{marks, names, step};
-use compact::Collect;
 use engine::{ContainerPhase, ContainerSummary, EngineError};
 use model::{Mount, MountKind, Task, TaskCause, TaskState, VolumeName};
 use std::collections::BTreeSet;
@@ -156,7 +155,7 @@ impl Runner {
     /// Returns the names of the volumes and the host paths in which the task can write data, with templates expanded.
     async fn written_data(&self, directive: &TaskDirective) -> Result<BTreeSet<String>, EngineError> {
         let task = &directive.task;
-        let mut written: BTreeSet<String> = task.inherited_volumes.values().map(ToString::to_string).collect_set();
+        let mut written: BTreeSet<String> = task.inherited_volumes.values().map(ToString::to_string).collect();
         let Some(container) = task.spec.container().filter(|_| task.spec.writes_data()) else { return Ok(written) };
         let node = self.node_info(directive).await?;
         let expanded = node.expand(task, container).map_err(|e| EngineError::Rejected(e.to_string()))?;

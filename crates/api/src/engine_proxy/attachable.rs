@@ -8,7 +8,6 @@ use crate::engine_proxy::proxy::rewrite_json;
 use crate::transport::reply::{Reply, full};
 use crate::transport::request::Request;
 use bytes::Bytes;
-use compact::Collect;
 use docker_api::{Failure, ServiceSpec};
 use engine::NetworkState;
 use http::{HeaderMap, header};
@@ -154,10 +153,7 @@ impl Api {
     /// Maps the engine IDs of backing networks to swarm network IDs. Empty if the engine does not respond.
     pub(crate) async fn backing_network_ids(&self) -> BTreeMap<String, String> {
         let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
-        engine_networks
-            .into_iter()
-            .filter_map(|mut n| Some((n.id, n.labels.remove(SWARM_NETWORK_LABEL)?)))
-            .collect_map()
+        engine_networks.into_iter().filter_map(|mut n| Some((n.id, n.labels.remove(SWARM_NETWORK_LABEL)?))).collect()
     }
 
     /// Returns whether `target`, a name or ID, matches at least one engine network and every match is a backing

@@ -17,7 +17,6 @@ use crate::engine_proxy::proxy::{engine_knows, is_upgrade};
 use crate::swarm::exec::{ExecCall, ExecError, ExecRequest, ExecResponse};
 use crate::transport::reply::{Reply, empty, failure, full, json, json_bytes, json_with};
 use crate::transport::request::{ApiVersion, Path, Request};
-use compact::Collect;
 use docker_api::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecProcess, ExecStartRequest, Failure};
 use engine::{ExecStart, NewExec, TerminalSize};
 use features::access::{Denial, Purpose, Scope};
@@ -290,7 +289,7 @@ fn find(snapshot: &Snapshot, target: &str) -> Result<Option<(NodeId, String)>, F
         return Ok(None);
     }
     let has_prefix = |task: &&Arc<Task>| task.status.container.as_ref().is_some_and(|c| c.id.starts_with(target));
-    let by_prefix: BTreeSet<_> = snapshot.tasks().filter(has_prefix).filter_map(container).collect_set();
+    let by_prefix: BTreeSet<_> = snapshot.tasks().filter(has_prefix).filter_map(container).collect();
     // Container IDs are reported by nodes and are not trusted. A node could make a lookup ambiguous by reporting an ID
     // that starts with another container's full ID. Preferring an exact match prevents that.
     let exact: Vec<_> = by_prefix.iter().filter(|(_, id)| id == target).collect();

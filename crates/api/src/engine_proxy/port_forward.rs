@@ -10,7 +10,6 @@ use crate::engine_proxy::proxy::is_upgrade;
 use crate::swarm::exec::{ExecCall, ExecInput, ExecResponse, ExecTunnel};
 use crate::transport::reply::{Reply, empty};
 use crate::transport::request::Request;
-use compact::Sort;
 use control::inactivity::Inactivity;
 use convert::lookup;
 use docker_api::Failure;
@@ -144,7 +143,7 @@ fn candidates(state: &Snapshot, service: &Service, slot: &str) -> Vec<Candidate>
             })
         })
         .collect();
-    all.sort_compact();
+    all.sort();
     all.truncate(ATTEMPTS_MAX);
     all
 }

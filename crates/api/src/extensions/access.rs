@@ -5,7 +5,6 @@ use crate::access::rights::Rights;
 use crate::handlers::logs::tail;
 use crate::transport::reply::{Reply, json, json_bytes};
 use crate::transport::request::{Request, unix_ns};
-use compact::Sort;
 use convert::access::{audit_record, parse_grant};
 use convert::rejection::no_cluster;
 use docker_api::{AccessGrant, Failure, FullAuditPart};
@@ -157,7 +156,7 @@ pub(crate) async fn audit(api: &Api, request: &Request) -> Result<Reply, Failure
             .packed_audit_entries()
             .filter_map(|packed| Some((time_if_selected(packed)?, LazyRecord { state: &state, packed })))
             .collect();
-        entries.sort_compact_by_key(|(at, _)| *at);
+        entries.sort_by_key(|(at, _)| *at);
         let skipped = entries.len().saturating_sub(limit);
         json(&entries.iter().skip(skipped).map(|(_, record)| record).collect::<Vec<_>>())
     })

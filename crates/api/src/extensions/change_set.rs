@@ -6,7 +6,6 @@ use crate::extensions::stack_copies;
 use crate::state::data_search::LastSearch;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use compact::{Collect, Sort};
 use control::change::image;
 use control::change::stack_copy::is_in_stack;
 use convert::lookup;
@@ -200,7 +199,7 @@ pub(super) fn require_stack(api: &Api, state: &Snapshot, stack: &str) -> Result<
 pub(super) fn new_ids(rand: &dyn seams::Rand, changes: &StackChanges) -> Vec<String> {
     let count = changes.networks.len() + changes.secrets.len() + changes.configs.len() + changes.services.len();
     let mut ids: Vec<String> = (0..=count).map(|_| rand.id25()).collect();
-    ids.sort_compact();
+    ids.sort();
     ids
 }
 
@@ -231,7 +230,7 @@ fn stacks_by_object(changes: &StackChanges) -> BTreeMap<String, String> {
     let objects = networks.chain(files).chain(services);
     let stacks = objects.filter_map(|(name, labels)| Some((name.clone(), labels.get(STACK_LABEL)?.clone())));
     let own = changes.deployment.iter().map(|deployment| &deployment.stack).chain([&changes.copy_name]);
-    stacks.chain(own.map(|stack| (stack.clone(), stack.clone()))).collect_map()
+    stacks.chain(own.map(|stack| (stack.clone(), stack.clone()))).collect()
 }
 
 /// Drops the removals and logins of objects that a limited user does not see. Before the commit, also drops the digests

@@ -8,7 +8,6 @@ use crate::state::change::{CLUSTER_BACKOFF, MAX_CLUSTER_RETRIES, is_retryable};
 use crate::state::data_search::LastSearch;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use compact::Collect;
 use control::change::stop::services_of;
 use control::http_routes::route_warnings::RouteWarnings;
 use convert::rollout::{progress, removed_routes, revision};
@@ -225,7 +224,7 @@ async fn describe(
             changes,
             warnings,
             removed_routes: removed_routes(&before, &after, &stack),
-            service_ids: services_of(&after, &stack).map(|s| (s.spec.name.to_string(), s.id.to_string())).collect_map(),
+            service_ids: services_of(&after, &stack).map(|s| (s.spec.name.to_string(), s.id.to_string())).collect(),
             deployment: applied
                 .version
                 .and_then(|version| progress(&after, &stack, Some(version), may_read_logs, &load, now)),

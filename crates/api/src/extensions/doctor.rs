@@ -3,7 +3,6 @@
 use super::network_check;
 use crate::Api;
 use crate::transport::reply::{Reply, json};
-use compact::Collect;
 use convert::secrets::certificate_scope;
 use diagnostics::alerts::AlertInputs;
 use diagnostics::doctor::{self, Evidence, Finding, MissingRules, TrafficRound};
@@ -12,7 +11,7 @@ use docker_api::{DoctorFinding, DoctorHost, DoctorReport, Failure, FirewallChang
 use futures::future::join_all;
 use model::{HostFacts, NodeId, Protocol, Timestamp};
 use seams::RandExt as _;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use store::Snapshot;
@@ -56,7 +55,7 @@ pub(crate) async fn examine(api: &Api) -> Result<Reply, Failure> {
     let mut evidence = Evidence { is_leaderless, alerts, plan, probes, root_expires_at, ..Evidence::default() };
     let hosts = join_all(asked.into_iter().map(|node| host_facts(api, node)));
     let (hosts, traffic) = tokio::join!(hosts, test_traffic(api, &evidence));
-    (evidence.hosts, evidence.traffic) = (hosts.into_iter().collect_map(), traffic?);
+    (evidence.hosts, evidence.traffic) = (hosts.into_iter().collect::<BTreeMap<_, _>>(), traffic?);
     let (skipped, now) = (evidence.plan.skipped, api.now());
     let (nodes, services) = (snapshot.nodes().count() as u64, snapshot.services().count() as u64);
     let found = api.compute(move || doctor::examine(&snapshot, &evidence, now)).await?;

@@ -5,7 +5,6 @@ use crate::Api;
 use crate::extensions::tokens::{change_cluster, issue, ttl};
 use crate::transport::reply::{Reply, json, json_bytes, json_with};
 use crate::transport::request::Request;
-use compact::Sort;
 use control::change::login::{self, NewLogin};
 use convert::lookup;
 use convert::rejection::no_cluster;
@@ -21,7 +20,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     let snapshot = api.read(request).await?;
     let cluster = snapshot.cluster().ok_or_else(no_cluster)?;
     let mut live: Vec<_> = live(cluster, api.now()).collect();
-    live.sort_compact_by_key(|(_, login)| login.created_at);
+    live.sort_by_key(|(_, login)| login.created_at);
     let shown: Vec<LoginSummary> = live.into_iter().map(|(id, login)| summary(id, login)).collect();
     Ok(json(&shown))
 }

@@ -5,7 +5,6 @@
 use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use compact::Collect;
 use convert::lookup;
 use diagnostics::why::ConnectionTrace;
 use diagnostics::why::connectivity::{
@@ -64,7 +63,7 @@ pub(super) async fn complete_trace(api: &Api, state: &Snapshot, mut trace: Conne
 /// Runs the planned probes concurrently.
 pub(super) async fn probe_all(api: &Api, plan: &ProbePlan) -> BTreeMap<NodeId, ProbeResponse> {
     let probes = plan.requests.iter().map(|(node, probe)| probe_node(api, node, probe));
-    join_all(probes).await.into_iter().collect_map()
+    join_all(probes).await.into_iter().collect()
 }
 
 /// Converts the result of a check that left out `skipped` nodes.

@@ -7,13 +7,12 @@ use crate::state::repository::repository;
 use crate::swarm::NotManager;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
-use compact::Sort;
 use control::change::image::{self, ImageRejection};
 use docker_api::{DigestList, Failure, ImageCommitRequest, PushedImage};
 use images::{Hold, ImageError, PushStage};
 use model::{Digest, Image, ImageReference, Meta, Platform, Timestamp, image_key};
 use seams::RandExt as _;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a client may take to send one chunk.
@@ -31,7 +30,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
             services.entry(id).or_default().push(service.spec.name.to_string());
         }
     }
-    services.values_mut().for_each(|names| names.sort_compact());
+    services.values_mut().for_each(|names| names.sort());
     let images = state.images().map(|image| PushedImage {
         id: image.id.to_string(),
         tags: image.tags.iter().cloned().collect(),
@@ -117,7 +116,7 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
     let pushed = Image {
         id: manifest.config.clone(),
         meta: Meta::default(),
-        tags: compact::set([tag]),
+        tags: BTreeSet::from([tag]),
         manifest: digest,
         platform: platforms.next().unwrap_or_default(),
         other_platforms: platforms.collect(),

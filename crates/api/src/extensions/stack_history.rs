@@ -3,7 +3,6 @@
 use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use compact::Collect;
 use convert::validate::comparable;
 use deploy::{DeployedSpecs, RecordedVersion, VersionKind};
 use diagnostics::dry_run::{service_changes, service_summary};
@@ -77,7 +76,7 @@ pub(super) fn read(snapshot: &Snapshot, stack: &str) -> Result<Vec<RecordedVersi
 
 /// Returns the secrets and configs whose data differs between two versions.
 fn changed_data(snapshot: &Snapshot, before: &VersionOutcome, after: &VersionOutcome) -> Vec<Dependency> {
-    let earlier = before.data.iter().map(|id| (&id.of, id)).collect_map();
+    let earlier = before.data.iter().map(|id| (&id.of, id)).collect::<BTreeMap<_, _>>();
     let is_changed = |new: &&PayloadId| {
         let is_equal =
             |old: &PayloadId| snapshot.payload(old).zip(snapshot.payload(new)).is_some_and(|(a, b)| a.data == b.data);
@@ -143,7 +142,7 @@ fn backup(outcome: &VersionOutcome) -> Option<VersionBackup> {
     Some(VersionBackup {
         version: outcome.backed_up_version,
         time: convert::time(outcome.backups.values().map(|backup| backup.time).min()?),
-        volumes: volumes.collect_map(),
+        volumes: volumes.collect(),
     })
 }
 
@@ -183,7 +182,7 @@ fn differences<'a>(before: &'a DeployedSpecs, after: &'a DeployedSpecs) -> Vec<D
 }
 
 fn networks(specs: &DeployedSpecs) -> BTreeMap<&str, &NetworkCreate> {
-    specs.networks.iter().map(|network| (network.name.as_str(), network)).collect_map()
+    specs.networks.iter().map(|network| (network.name.as_str(), network)).collect()
 }
 
 /// Compares objects by name. `details` describes a new or changed one, and is empty if the change has no effect.

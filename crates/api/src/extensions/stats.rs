@@ -9,7 +9,6 @@ use crate::state::compute::run_bounded;
 use crate::swarm::NotManager;
 use crate::transport::reply::{Reply, full, json};
 use crate::transport::request::Request;
-use compact::Sort;
 use control::load::{HistoryRange, Load, Subject};
 use convert::lookup;
 use docker_api::{Failure, StatsDeployment, StatsHistory, StatsPoint};
@@ -101,7 +100,7 @@ fn history_of(
             rollback: deployment.is_rollback,
         }));
     }
-    deployments.sort_compact_by_key(|deployment| deployment.time);
+    deployments.sort_by_key(|deployment| deployment.time);
     deployments.drain(..deployments.len().saturating_sub(MAX_DEPLOYMENTS));
     StatsHistory { step: load.history_step(range).as_secs(), points: points.collect(), deployments }
 }

@@ -3,12 +3,12 @@
 use crate::Api;
 use crate::transport::reply::{Reply, empty};
 use crate::transport::request::Request;
-use compact::Collect;
 use control::change::{Rejection, stop};
 use convert::lookup;
 use docker_api::{Failure, GoDuration, StopRequest};
 use model::limits::MAINTENANCE_PAGE_BYTES_MAX;
 use model::{Service, StartOrder};
+use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
 
 /// The name in a request's path.
@@ -86,10 +86,11 @@ async fn require_visible(
 fn services<'a>(state: &'a Snapshot, target: StopTarget<'a>, names: &[String]) -> Result<Vec<&'a Service>, Failure> {
     match target {
         StopTarget::PartOfStack(stack) => {
-            let all = stop::services_of(state, stack).map(|own| (own.spec.name.as_str(), own)).collect_map();
+            let all =
+                stop::services_of(state, stack).map(|own| (own.spec.name.as_str(), own)).collect::<BTreeMap<_, _>>();
             let missing = |name| Failure::new(404, format_args!("stack {stack:.128} has no service {name:.128}"));
             let find = |name: &String| all.get(name.as_str()).copied().ok_or_else(|| missing(name.clone()));
-            names.iter().collect_set().into_iter().map(find).collect()
+            names.iter().collect::<BTreeSet<_>>().into_iter().map(find).collect()
         }
         StopTarget::Service(name) => Ok(vec![lookup::service(state, name)?]),
         StopTarget::Stack(name) => {

@@ -4,7 +4,6 @@
 use crate::Api;
 use crate::transport::reply::{Reply, json, json_bytes, json_with};
 use crate::transport::request::Request;
-use compact::Sort;
 use control::change::Rejection;
 use control::change::token::{self, NewToken, root_digest};
 use convert::lookup;
@@ -23,7 +22,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     let snapshot = api.read(request).await?;
     let cluster = snapshot.cluster().ok_or_else(no_cluster)?;
     let mut live: Vec<_> = live(cluster, api.now()).collect();
-    live.sort_compact_by_key(|(_, token)| token.created_at);
+    live.sort_by_key(|(_, token)| token.created_at);
     let root = root_digest(cluster);
     let shown: Vec<TokenSummary> = live.into_iter().map(|(id, token)| summary(id, token, root)).collect();
     Ok(json(&shown))

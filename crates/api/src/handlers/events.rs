@@ -11,7 +11,6 @@ use crate::Api;
 use crate::transport::reply::Reply;
 use crate::transport::request::{Request, unix_ns};
 use bytes::Bytes;
-use compact::Sort;
 use docker_api::{EventMessage, Failure, Filters};
 use engine::EngineEvents;
 use history::HistoryReader;
@@ -144,7 +143,7 @@ impl EventSubscription {
                     past.push(EventLine { at_unix_ns: entry.at_unix_ns, text: entry.line.clone() });
                 }
             }
-            past.sort_compact_by_key(|line| line.at_unix_ns);
+            past.sort_by_key(|line| line.at_unix_ns);
             for line in past {
                 lines.send(line.text).await?;
             }

@@ -14,7 +14,6 @@ use crate::Api;
 use crate::state::repository::repository;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use compact::{Collect, Sort};
 use control::backup_settings::credentials;
 use control::change::image;
 use docker_api::{Failure, ImageLookupRequest, ResolvedImage};
@@ -104,7 +103,7 @@ pub(crate) async fn resolve_deployed(api: &Api, name: &str, auth: Option<&Regist
         return None;
     }
     // Only a few logins are tried, and older ones may have expired.
-    services.sort_compact_by_key(|service| std::cmp::Reverse(service.meta.version));
+    services.sort_by_key(|service| std::cmp::Reverse(service.meta.version));
     Some(resolve_for(api, &view, services, name, auth).await)
 }
 
@@ -191,7 +190,14 @@ impl Lookup<'_> {
         if credentials(state).is_ok() {
             available.extend(backed_up_images::select(state).into_iter().map(|image| image.id.clone()));
         }
-        Some(state.images().map(|image| &image.id).filter(|id| !available.contains(*id)).cloned().collect_set())
+        Some(
+            state
+                .images()
+                .map(|image| &image.id)
+                .filter(|id| !available.contains(*id))
+                .cloned()
+                .collect::<BTreeSet<_>>(),
+        )
     }
 
     /// Looks up an image through this manager's engine.
@@ -271,10 +277,10 @@ impl Lookup<'_> {
     /// Returns the ready nodes, starting with those that have tasks of the stack.
     fn ready_nodes(&self) -> Vec<&NodeId> {
         let tasks = self.services.iter().flat_map(|service| self.view.tasks_of_service(&service.id));
-        let used: BTreeSet<&NodeId> = tasks.filter_map(|task| task.node_id.as_ref()).collect_set();
+        let used: BTreeSet<&NodeId> = tasks.filter_map(|task| task.node_id.as_ref()).collect();
         let ready = self.view.nodes().filter(|node| node.status.state == NodeState::Ready);
         let mut nodes: Vec<&NodeId> = ready.map(|node| &node.id).collect();
-        nodes.sort_compact_by_key(|id| !used.contains(id));
+        nodes.sort_by_key(|id| !used.contains(id));
         nodes
     }
 

@@ -11,7 +11,6 @@ use crate::transport::reply::{Reply, confirmed};
 use crate::transport::request::{ApiVersion, Request, unix_ns};
 use bytes::Bytes;
 use collector::{LogCollector, LogSelection, LogSource};
-use compact::Collect;
 use convert::lookup;
 use docker_api::Failure;
 use docker_api::logs::FILTERED_HEADER;
@@ -91,17 +90,17 @@ fn find(snapshot: &Snapshot, log_target: LogTarget<'_>, selected: &str) -> Resul
     match log_target {
         LogTarget::Service(target) => {
             let service = lookup::service(snapshot, target)?;
-            Ok((LogSource::Services(compact::set([service.id.clone()])), tty(&service.spec.task)?))
+            Ok((LogSource::Services(BTreeSet::from([service.id.clone()])), tty(&service.spec.task)?))
         }
         LogTarget::Stack(stack) => {
-            let selected = selected.split_terminator(',').collect_set();
+            let selected = selected.split_terminator(',').collect::<BTreeSet<_>>();
             let services: BTreeSet<ServiceId> = snapshot
                 .services()
                 .filter(|service| service.spec.labels.get(STACK_LABEL).is_some_and(|name| name == stack))
                 .filter(|service| service.spec.task.container().is_some())
                 .filter(|service| selected.is_empty() || selected.contains(service.spec.name.as_str()))
                 .map(|service| service.id.clone())
-                .collect_set();
+                .collect();
             if services.is_empty() {
                 return Err(Failure::new(404, format_args!("nothing found in stack: {stack:.256}")));
             }

@@ -4,7 +4,6 @@ use crate::Api;
 use crate::engine_proxy::engine_info::EngineApiInfo;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::{API_MAX, API_MIN, Request};
-use compact::Collect;
 use docker_api::{Component, Failure, PlatformName, Version};
 use http::{HeaderMap, HeaderValue, Method, header};
 use serde_json::{Value, json as value};
@@ -103,7 +102,7 @@ fn swarmlite_component(api: &Api) -> Component {
         ("MinAPIVersion", API_MIN.to_string()),
         ("Os", std::env::consts::OS.to_owned()),
     ];
-    let details: BTreeMap<String, String> = details.into_iter().map(|(k, v)| (k.to_owned(), v)).collect_map();
+    let details: BTreeMap<String, String> = details.into_iter().map(|(k, v)| (k.to_owned(), v)).collect();
     Component { name: PRODUCT.into(), version, details }
 }
 

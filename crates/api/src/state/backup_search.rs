@@ -2,7 +2,6 @@
 //! and deploys again must not take an empty database for its own.
 
 use crate::Api;
-use compact::Collect;
 use control::backup_settings::credentials;
 use docker_api::Hazard;
 use features::data_gate::release_advice;
@@ -43,7 +42,7 @@ impl Api {
         let (Some(node), Ok(credentials), false) = (node, credentials(state), volumes.is_empty()) else { return };
         let repository = credentials.repository;
         let is_new = may_create_repository(state, &repository.location);
-        let request = VolumeRequest::ListPoints { repository, volumes: volumes.keys().cloned().collect_set() };
+        let request = VolumeRequest::ListPoints { repository, volumes: volumes.keys().cloned().collect() };
         let points = match tokio::time::timeout(SEARCH_TIMEOUT, swarm.call_volume(&node.id, request)).await {
             Ok(Ok(VolumeResponse::Points(points))) => Some(points),
             // The first backup will create the repository.
@@ -54,7 +53,7 @@ impl Api {
             let backups = model::BackupPoint::backups_in(points.as_ref()?, name);
             Some((name.clone(), foreign_backup(state, &backups).cloned()))
         };
-        let answers = volumes.keys().filter_map(answer).collect_map();
+        let answers = volumes.keys().filter_map(answer).collect::<BTreeMap<_, _>>();
         *findings = BackupFindings { volumes: volumes.clone(), answers };
     }
 }

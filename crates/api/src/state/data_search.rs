@@ -3,7 +3,6 @@
 use super::backup_search::BackupFindings;
 use super::node_calls::collect_within;
 use crate::Api;
-use compact::Collect;
 use control::volumes::has_had_data;
 use docker_api::Failure;
 use features::data_gate;
@@ -107,7 +106,7 @@ impl Api {
                 }
             }
         }));
-        collect_within(SEARCH_TIMEOUT, calls).await.into_iter().collect_map()
+        collect_within(SEARCH_TIMEOUT, calls).await.into_iter().collect()
     }
 
     /// Adds the result of the search to the authorized transaction of one service, and returns the warnings.

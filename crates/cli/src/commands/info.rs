@@ -8,7 +8,6 @@ use crate::format::duration::{human, whole_seconds};
 use crate::format::size;
 use crate::format::template::GoTemplate;
 use clap::Args;
-use compact::Sort;
 use docker_api::SwarmInfo;
 use serde::Deserialize;
 use serde_json::Value;
@@ -221,7 +220,7 @@ fn write_swarm(out: &mut String, swarm: &SwarmInfo) -> fmt::Result {
     writeln!(out, "  Node Address: {}", swarm.node_addr)?;
     let mut managers: Vec<&str> = swarm.remote_managers.iter().flatten().map(|m| m.addr.as_str()).collect();
     if !managers.is_empty() {
-        managers.sort_compact();
+        managers.sort();
         out.push_str("  Manager Addresses:\n");
         managers.iter().try_for_each(|m| writeln!(out, "   {m}"))?;
     }

@@ -5,9 +5,9 @@ use crate::context::Context;
 use crate::error::CliError;
 use clap::{Arg, ArgMatches, Args, Command};
 use clap_complete::Shell;
-use compact::Collect;
 use deploy::project::short_name;
 use docker_api::{Node, Service, SwarmVolume};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A shell does not respond while it waits.
@@ -109,7 +109,7 @@ pub(crate) async fn run(ctx: &Context, args: &CompleteNamesArgs) -> Result<(), C
     // A shell inserts the name into the command line, and a node chooses its own host name.
     let is_plain =
         |name: &String| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
-    names.into_iter().filter(is_plain).collect_set().iter().try_for_each(|name| ctx.line(name))
+    names.into_iter().filter(is_plain).collect::<BTreeSet<_>>().iter().try_for_each(|name| ctx.line(name))
 }
 
 async fn list(ctx: &Context, kind: NameKind) -> Result<Vec<String>, CliError> {

@@ -21,7 +21,6 @@ use crate::format::view::{Row, TableView, row};
 use crate::format::{capitalized, natural_cmp, size};
 use crate::opts;
 use clap::{Args, Subcommand};
-use compact::Sort;
 use docker_api::{GenericResource, Node, NodeSpec, SwarmVolume};
 use labels::PUBLIC_ADDR;
 use std::collections::BTreeMap;
@@ -205,9 +204,7 @@ async fn resolve(ctx: &Context, name: &str) -> Result<String, CliError> {
 async fn ls(ctx: &Context, args: &LsArgs) -> Result<(), CliError> {
     let mut nodes: Vec<Node> = ctx.client.get("/nodes", &opts::filters_query(&args.filter)).await?;
     let info: Info = if args.quiet { Info::default() } else { ctx.client.get("/info", &[]).await? };
-    nodes.sort_compact_by(|a, b| {
-        natural_cmp(&a.description.hostname, &b.description.hostname).then_with(|| a.id.cmp(&b.id))
-    });
+    nodes.sort_by(|a, b| natural_cmp(&a.description.hostname, &b.description.hostname).then_with(|| a.id.cmp(&b.id)));
     let root = info.swarm.cluster.as_ref().map(|c| &c.tls_info);
     let rows: Vec<Row> = nodes.iter().map(|n| node_row(n, &info.swarm.node_id, root)).collect();
     ctx.out(&VIEW.render(&rows, args.format.as_deref(), args.quiet)?)?;

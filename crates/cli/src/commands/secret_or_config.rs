@@ -12,7 +12,6 @@ use crate::format::natural_cmp;
 use crate::format::view::{Row, TableView, row};
 use crate::opts;
 use clap::{Arg, Args};
-use compact::Sort;
 use docker_api::{Data, Driver, IdResponse, SecretOrConfig, SecretOrConfigSpec};
 use model::DependencyKind;
 use serde_json::json;
@@ -201,7 +200,7 @@ pub(crate) async fn inspect(ctx: &Context, kind: &ObjectType, args: &InspectArgs
 /// Runs `ls`.
 pub(crate) async fn ls(ctx: &Context, kind: &ObjectType, args: &LsArgs) -> Result<(), CliError> {
     let mut found: Vec<SecretOrConfig> = ctx.client.get(kind.path, &opts::filters_query(&args.filter)).await?;
-    found.sort_compact_by(|a, b| natural_cmp(&a.spec.name, &b.spec.name));
+    found.sort_by(|a, b| natural_cmp(&a.spec.name, &b.spec.name));
     let rows: Vec<Row> = found.iter().map(|s| to_row(s, ctx.now())).collect();
     ctx.out(&kind.view.render(&rows, args.format.as_deref(), args.quiet)?)
 }

@@ -7,7 +7,6 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
 use clap::Args;
-use compact::Collect;
 use docker_api::SimulateRequest;
 
 const PATH: &str = "/swarmlite/simulate";
@@ -42,7 +41,7 @@ pub(crate) async fn run(ctx: &Context, mut args: SimulateArgs) -> Result<(), Cli
     if args.kill.is_empty() && args.drain.is_empty() && args.scale.is_empty() {
         return Err(CliError::text("nothing to simulate: specify at least one of --kill, --drain or --scale"));
     }
-    let request = SimulateRequest { kill: args.kill, drain: args.drain, scale: args.scale.into_iter().collect_map() };
+    let request = SimulateRequest { kill: args.kill, drain: args.drain, scale: args.scale.into_iter().collect() };
     let response = ctx.client.post(PATH, &[], &request).await?;
     let operation = format!("POST {PATH}");
     if args.format.is_none() {

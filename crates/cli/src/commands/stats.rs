@@ -4,7 +4,6 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::format::view::{Row, TableView, row};
 use crate::format::{natural_cmp, short_id, size};
-use compact::Sort;
 use docker_api::{NodeStats, ServiceStats, Stats, TaskStats, TrafficStats, UsageStats};
 
 /// Arguments of `service stats`.
@@ -108,9 +107,7 @@ async fn fetch(ctx: &Context, query: &[(&'static str, String)]) -> Result<Stats,
 }
 
 fn print(ctx: &Context, table: &'static str, mut rows: Vec<Row>, format: Option<&str>) -> Result<(), CliError> {
-    rows.sort_compact_by(|a, b| {
-        natural_cmp(a["Name"].as_str().unwrap_or_default(), b["Name"].as_str().unwrap_or_default())
-    });
+    rows.sort_by(|a, b| natural_cmp(a["Name"].as_str().unwrap_or_default(), b["Name"].as_str().unwrap_or_default()));
     ctx.out(&TableView { table, quiet: "{{.Name}}", headers: HEADERS }.render(&rows, format, false)?)?;
     Ok(())
 }

@@ -6,7 +6,6 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
 use clap::Args;
-use compact::Collect;
 use docker_api::GoDuration;
 use labels::{Label, POLICY_PREFIX, ValueType};
 use std::collections::{BTreeMap, BTreeSet};
@@ -118,7 +117,7 @@ pub(crate) struct PolicyFlags {
 pub(super) fn route_dns_names(labels: &BTreeMap<String, String>) -> BTreeSet<String> {
     let text = labels.get(labels::ROUTE_DNS).map(|text| text.trim()).filter(|text| *text != "off").unwrap_or_default();
     let names = text.split(',').map(|name| name.trim().trim_end_matches('.').to_ascii_lowercase());
-    names.filter(|name| !name.is_empty()).collect_set()
+    names.filter(|name| !name.is_empty()).collect()
 }
 
 /// Parses and validates a `--policy` value.

@@ -10,7 +10,6 @@ use crate::format::view::{Row, TableView, row};
 use crate::format::{capitalized, natural_cmp, short_digests, short_id};
 use crate::opts;
 use clap::Args;
-use compact::Sort;
 use deploy::project::short_name;
 use docker_api::{Node, Service, Task};
 use model::ImageReference;
@@ -90,7 +89,7 @@ pub(crate) async fn show_project(
 /// Returns the tasks that should run. One that does not run yet shows the error of its predecessor, so that a crash loop
 /// does not look like a start.
 pub(crate) fn current(mut tasks: Vec<Task>) -> Vec<Task> {
-    tasks.sort_compact_by(|one, other| one.created_at.cmp(&other.created_at));
+    tasks.sort_by(|one, other| one.created_at.cmp(&other.created_at));
     let mut last_errors = BTreeMap::new();
     for task in &mut tasks {
         let node = if task.slot == 0 { task.node_id.clone() } else { String::new() };
@@ -135,7 +134,7 @@ async fn resolve(ctx: &Context, flags: &PsFlags, tasks: &[Task]) -> ObjectNames 
 fn rows(tasks: Vec<Task>, names: &ObjectNames, flags: &PsFlags, now: Duration) -> Vec<Row> {
     let mut named: Vec<(String, Task)> = tasks.into_iter().map(|t| (task_name(&t, names), t)).collect();
     // Within a slot, the newest task comes first.
-    named.sort_compact_by(|(a, x), (b, y)| {
+    named.sort_by(|(a, x), (b, y)| {
         natural_cmp(a, b).then_with(|| y.created_at.cmp(&x.created_at)).then_with(|| x.id.cmp(&y.id))
     });
     let format = flags.format.as_deref();

@@ -19,7 +19,6 @@ pub(crate) use resource::{credential_spec, device, generic_resource, generic_res
 pub(crate) use timestamp::timestamp;
 pub(crate) use words::words;
 
-use compact::Collect;
 use docker_api::{GoDuration, InvalidSize, PlacementPreference, SpreadOver, Ulimit, ram_in_bytes};
 use routes::NativeRoute;
 use std::collections::BTreeMap;
@@ -323,7 +322,7 @@ pub(crate) fn filter(text: &str) -> Result<(String, String), String> {
 
 /// Collects pairs into a map. The last value of a key wins.
 pub(crate) fn to_map<'a>(pairs: impl IntoIterator<Item = &'a (String, String)>) -> BTreeMap<String, String> {
-    pairs.into_iter().cloned().collect_map()
+    pairs.into_iter().cloned().collect()
 }
 
 #[cfg(test)]

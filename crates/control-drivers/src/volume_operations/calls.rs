@@ -13,7 +13,6 @@ mod repository_check;
 pub(super) mod round;
 
 use super::executor::VolumeExecutor;
-use compact::Collect;
 use control::InjectedBugs;
 use control::backup_settings::credentials;
 use control::volume_location::node_name;
@@ -27,7 +26,7 @@ use model::{
     OperationKind, OperationPhase, OperationTrigger, RestoreFrom, StagingVolume, Timestamp, VolumeCall, VolumeCopy,
     VolumeFailure, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 use store::Snapshot;
@@ -145,10 +144,12 @@ impl Attempt<'_> {
         if self.operation.restored_stack().is_none() {
             let stored =
                 || self.operation.volumes.keys().filter_map(|name| Some((name, backup_name(self.operation, name)?)));
-            let points =
-                self.list_points(self.target()?, stored().map(|(_, stored)| stored.clone()).collect_set()).await?;
-            let listed =
-                stored().map(|(name, stored)| (name.clone(), BackupPoint::backups_in(&points, stored))).collect_map();
+            let points = self
+                .list_points(self.target()?, stored().map(|(_, stored)| stored.clone()).collect::<BTreeSet<_>>())
+                .await?;
+            let listed = stored()
+                .map(|(name, stored)| (name.clone(), BackupPoint::backups_in(&points, stored)))
+                .collect::<BTreeMap<_, _>>();
             let mut chosen =
                 choose_backups(self.snapshot, self.operation, &self.repository()?.location, listed, self.now)?;
             result.volumes.iter_mut().for_each(|(name, volume)| volume.backup = chosen.remove(name));
@@ -222,9 +223,9 @@ impl Attempt<'_> {
     async fn pull_images(&self) -> Outcome {
         let tasks = arriving_tasks(self.snapshot, self.operation);
         let in_use = tasks.iter().filter_map(|task| task.spec.container());
-        let in_use: BTreeMap<_, _> = in_use.map(|spec| (spec.engine_image(), spec.registry_auth.clone())).collect_map();
+        let in_use: BTreeMap<_, _> = in_use.map(|spec| (spec.engine_image(), spec.registry_auth.clone())).collect();
         let specs = self.group()?.services.into_iter().filter_map(|service| service.spec.task.container());
-        let images: BTreeMap<_, _> = specs.map(|spec| (spec.engine_image(), spec.registry_auth.clone())).collect_map();
+        let images: BTreeMap<_, _> = specs.map(|spec| (spec.engine_image(), spec.registry_auth.clone())).collect();
         let optional: Vec<_> = images.into_iter().filter(|(image, _)| !in_use.contains_key(image)).collect();
         let required: Vec<_> = in_use.into_iter().collect();
         if !required.is_empty() {

@@ -1,9 +1,9 @@
 //! Pure functions that find a free subnet in an address pool, or a free address in a subnet. The caller specifies the
 //! subnets and addresses that are in use.
 
-use compact::{Collect, Sort};
 use ipnet::IpNet;
 use model::Subnet;
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Returns the first subnet with this prefix length in `pools` that does not overlap `taken`, or `None` if the pools
@@ -49,7 +49,7 @@ pub(crate) fn next_free_across(
     last: Option<IpAddr>,
     is_held: impl Fn(&IpAddr) -> bool,
 ) -> Option<(&Subnet, IpAddr)> {
-    subnets.sort_compact_by_key(|s| s.subnet);
+    subnets.sort_by_key(|s| s.subnet);
     let mut ahead = subnets.iter().filter(|s| Some(s.subnet.broadcast()) > last);
     let found = ahead.find_map(|s| Some((*s, next_free(s, last, &is_held).filter(|found| Some(*found) > last)?)));
     found.or_else(|| subnets.iter().find_map(|s| Some((*s, next_free(s, None, &is_held)?))))
@@ -79,7 +79,7 @@ pub(crate) fn random_address(subnet: &Subnet, random: u64) -> Option<IpAddr> {
 pub(crate) fn capacity(subnet: &Subnet) -> u128 {
     let Some((first, last)) = assignable(subnet) else { return 0 };
     let excluded = subnet.reserved.iter().chain([&subnet.gateway]).map(|address| bits(*address));
-    last - first + 1 - excluded.filter(|bits| (first..=last).contains(bits)).collect_set().len() as u128
+    last - first + 1 - excluded.filter(|bits| (first..=last).contains(bits)).collect::<BTreeSet<_>>().len() as u128
 }
 
 /// Returns the first and last assignable address as integers. This excludes the network address and the IPv4 broadcast

@@ -6,7 +6,6 @@
 //! still free.
 
 use crate::{InjectedBugs, allocator::address, rehearsal};
-use compact::Collect;
 use ipnet::IpNet;
 use model::{
     Attachment, Endpoint, EndpointMode, Network, NetworkId, NetworkName, PortConfig, Protocol, Service, ServiceId,
@@ -244,7 +243,7 @@ impl Allocations {
 
     /// Returns the service's ingress ports with their allocated numbers, omitting those that another service has.
     fn allocate_ports(&mut self, snapshot: &Snapshot, service: &Service) -> Vec<PortConfig> {
-        let named: BTreeSet<_> = service.spec.mesh_ports().filter_map(PortConfig::fixed).collect_set();
+        let named: BTreeSet<_> = service.spec.mesh_ports().filter_map(PortConfig::fixed).collect();
         // The untried part of `DYNAMIC_PORTS` for each protocol, so that each search resumes where the last one ended.
         let mut candidates = BTreeMap::new();
         let mut ports = Vec::new();
@@ -277,7 +276,7 @@ impl Allocations {
 fn apply_deferred_restrictions(snapshot: &Snapshot, id: &ServiceId, ports: &mut [PortConfig]) {
     let Some(waiting) = snapshot.service(id).filter(|service| service.progress.waits.is_some()) else { return };
     let sources: BTreeMap<_, _> =
-        waiting.spec.restricted_ports().map(|port| (port.fixed(), &port.allow_from)).collect_map();
+        waiting.spec.restricted_ports().map(|port| (port.fixed(), &port.allow_from)).collect();
     for port in ports {
         if let Some(&sources) = sources.get(&port.fixed()) {
             port.allow_from.clone_from(sources);

@@ -2,9 +2,9 @@
 
 use crate::allocator::address;
 use crate::allocator::endpoint::ingress;
-use compact::Collect;
 use ipnet::IpNet;
 use model::{Cluster, Network, Service, ServiceId, Subnet, Timestamp, UpdateState};
+use std::collections::BTreeSet;
 use store::{ObjectId, Snapshot, Transaction};
 
 /// The prefix length of the largest subnet that is added.
@@ -48,7 +48,7 @@ fn free_subnet(snapshot: &Snapshot, cluster: &Cluster, prefixes: std::ops::Range
     let pools: Vec<IpNet> = pools.filter(|pool| pool.addr().is_ipv4()).collect();
     let taken: Vec<IpNet> = snapshot.networks().flat_map(|n| &n.subnets).map(|s| s.subnet).collect();
     let routes = snapshot.nodes().filter_map(|node| node.description.as_ref()).flat_map(|d| &d.routes);
-    let avoided: Vec<IpNet> = routes.chain(&taken).copied().collect_set().into_iter().collect();
+    let avoided: Vec<IpNet> = routes.chain(&taken).copied().collect::<BTreeSet<_>>().into_iter().collect();
     prefixes.into_iter().find_map(|prefix| {
         let block = |taken: &[IpNet]| address::last_free_subnet(&pools, prefix.checked_sub(1)?, taken);
         block(&avoided).or_else(|| block(&taken))?.subnets(prefix).ok()?.last()

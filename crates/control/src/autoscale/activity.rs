@@ -4,7 +4,6 @@
 //! that the remaining tasks stay spread over the nodes.
 
 use crate::load::Load;
-use compact::Collect;
 use model::{Service, SlotId, TaskState, Timestamp};
 use std::collections::BTreeMap;
 use store::Snapshot;
@@ -30,7 +29,7 @@ pub(super) fn busy_slots(snapshot: &Snapshot, service: &Service, load: &Load, no
     let levels = measured.into_iter().map(|(slot, requests, cpu)| {
         (slot, level(requests, IDLE_REQUESTS, most_requests) + level(cpu, IDLE_NANO_CPUS, most_cpu))
     });
-    levels.filter(|(_, level)| *level > 0).collect_map()
+    levels.filter(|(_, level)| *level > 0).collect()
 }
 
 /// Returns 0 for an idle task, 1 for one with less than half the load of the busiest task, and otherwise 2.

@@ -5,7 +5,6 @@
 
 use super::policy::{CanaryError, CanaryPolicy};
 use crate::autoscale_settings;
-use compact::Collect;
 use model::{
     CanaryDeployment, CanaryPhase, PendingChange, PublishMode, Service, ServiceRevision, ServiceSpec, Timestamp,
     UpdateDetails, UpdateState, UpdateStatus,
@@ -52,7 +51,7 @@ pub(crate) fn check_spec(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Can
 pub(crate) fn check_reachable(service: &Service) -> Result<(), CanaryError> {
     let Some(canary) = service.active_canary() else { return Ok(()) };
     let (old, new) = (&canary.stable, &service.spec);
-    let networks = |spec: &ServiceSpec| spec.task.swarm_networks().cloned().collect_set();
+    let networks = |spec: &ServiceSpec| spec.task.swarm_networks().cloned().collect::<BTreeSet<_>>();
     let changed = if networks(old) != networks(new) {
         "networks"
     } else if old.endpoint.clone().unwrap_or_default() != new.endpoint.clone().unwrap_or_default() {
@@ -72,7 +71,7 @@ fn route_ports(spec: &ServiceSpec) -> BTreeSet<u16> {
     let is_port = |label: &str| label.starts_with("traefik.") && label.ends_with(".port");
     let labels = spec.labels.iter().filter(|(label, _)| is_port(&label.to_ascii_lowercase()));
     let native = spec.routes.iter().filter_map(|route| route.port);
-    labels.filter_map(|(_, port)| port.trim().parse::<u16>().ok()).chain(native).collect_set()
+    labels.filter_map(|(_, port)| port.trim().parse::<u16>().ok()).chain(native).collect()
 }
 
 // === Transitions ===

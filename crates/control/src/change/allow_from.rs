@@ -1,7 +1,6 @@
 //! The warnings about changes that lift the restriction of a published port to source addresses. A Compose service
 //! keeps it instead (`port_restrictions`).
 
-use compact::Collect;
 use model::{FailureAction, PortConfig, ServiceSpec};
 use std::collections::BTreeSet;
 
@@ -36,9 +35,9 @@ fn opened_port(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
         spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports).filter(|port| port.allow_from.is_empty())
     }
     let numbers = |port: &PortConfig| (port.protocol, port.published_port, port.target_port);
-    let was_open: BTreeSet<_> = open_ports(old).map(numbers).collect_set();
-    let published: BTreeSet<_> = old.restricted_ports().map(PortConfig::fixed).collect_set();
-    let targets: BTreeSet<_> = old.restricted_ports().map(|port| (port.protocol, port.target_port)).collect_set();
+    let was_open: BTreeSet<_> = open_ports(old).map(numbers).collect();
+    let published: BTreeSet<_> = old.restricted_ports().map(PortConfig::fixed).collect();
+    let targets: BTreeSet<_> = old.restricted_ports().map(|port| (port.protocol, port.target_port)).collect();
     let port = open_ports(new)
         .filter(|port| !was_open.contains(&numbers(port)))
         .find(|port| published.contains(&port.fixed()) || targets.contains(&(port.protocol, port.target_port)))?;

@@ -1,7 +1,6 @@
 //! Standalone containers on attachable networks: address allocation, and the attachments that their nodes report.
 
 use crate::{allocator::address, allocator::endpoint};
-use compact::Collect;
 use ipnet::IpNet;
 use model::Task;
 use model::{
@@ -158,7 +157,7 @@ fn validate_reported(state: &Snapshot, node: &NodeId, reported: &ReportedAttachm
     let own = |holder: &ObjectId| matches!(holder, ObjectId::NetworkAttachment(_)) && is_on_node(state, holder, node);
     let is_free = |address: IpAddr| state.holders(&network.id, address).all(own);
     // Remove duplicates.
-    let addresses: BTreeSet<IpAddr> = reported.addresses.iter().copied().collect_set();
+    let addresses: BTreeSet<IpAddr> = reported.addresses.iter().copied().collect();
     let addresses = addresses.into_iter().filter(|a| is_free(*a)).map(|a| with_prefix(network, a));
     let addresses: Vec<IpNet> = addresses.collect::<Option<_>>()?;
     let attachment = Attachment { network: network.id.clone(), addresses, aliases: reported.aliases.clone() };

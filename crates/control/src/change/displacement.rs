@@ -7,9 +7,8 @@ use super::Rejection;
 use crate::http_routes::routing::{WEB_PORTS, parsed_labels};
 use crate::http_routes::traefik_names::runs_traefik;
 use crate::volume_location::node_name;
-use compact::Collect;
 use model::{Node, PortConfig, Protocol, STACK_LABEL, ServiceId, ServiceName, ServiceSpec};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use store::{Kind, Snapshot};
 
@@ -22,7 +21,7 @@ const ALL_ADDRESSES: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 /// # Errors
 /// Fails if the spec would displace a listener that no service displaces yet.
 pub fn check(before: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection> {
-    let requested = spec.mesh_ports().filter_map(PortConfig::fixed).collect_set();
+    let requested = spec.mesh_ports().filter_map(PortConfig::fixed).collect::<BTreeSet<_>>();
     let Some(cluster) = before.cluster().filter(|_| !requested.is_empty()) else { return Ok(()) };
     let published = before.services().flat_map(|service| service.spec.mesh_ports());
     let published = Vec::from_iter(published.filter(|port| port.fixed().is_some_and(|port| requested.contains(&port))));
@@ -79,7 +78,7 @@ pub fn displaced_routes(state: &Snapshot) -> BTreeMap<ServiceId, (u16, &ServiceN
     let (proxies, mut displaced) = (Vec::from_iter(proxies), BTreeMap::new());
     for is_https in [true, false] {
         let listeners = || proxies.iter().map(|(node, ports)| (node, ports[usize::from(is_https)]));
-        let numbers = listeners().map(|(_, number)| number).collect_set();
+        let numbers = listeners().map(|(_, number)| number).collect::<BTreeSet<_>>();
         for service in state.services() {
             let mut ports = service.spec.mesh_ports().filter(|port| numbers.contains(&port.published_port));
             let taken = ports.find(|port| listeners().any(|(node, number)| takes(port, node, (ALL_ADDRESSES, number))));

@@ -11,7 +11,7 @@ use model::{
     ContainerStatus, Meta, NodeId, PortConfig, Service, ServiceId, ServiceSpec, Task, TaskId, TaskState, TaskStatus,
     Timestamp, Volume, VolumeCopy, VolumeName,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use store::{Kind, Snapshot, Transaction};
 
 /// The parts of an imported service that its spec does not contain.
@@ -74,7 +74,7 @@ pub fn create(
     for (name, node) in history.volumes.into_iter().filter(|(name, _)| state.volume(name).is_none()) {
         let host = state.node(&node).and_then(|node| node.description.as_ref());
         let (hostname, engine_id) = host.map(|d| (d.hostname.clone(), d.engine.id.clone())).unwrap_or_default();
-        let services = compact::set([new.spec.name.clone()]);
+        let services = BTreeSet::from([new.spec.name.clone()]);
         let copies = vec![VolumeCopy {
             node,
             hostname,

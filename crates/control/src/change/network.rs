@@ -2,7 +2,6 @@
 
 use super::{Rejection, SubnetError};
 use crate::{allocator::address, allocator::endpoint};
-use compact::Collect;
 use ipnet::IpNet;
 use model::{Cluster, Meta, Network, NetworkId, NetworkName, NetworkSpec, Subnet, SubnetSpec, Timestamp, Vni};
 use std::collections::BTreeSet;
@@ -160,7 +159,7 @@ fn allocate_subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> 
     // single addresses instead of its whole subnet. If the nodes' routes cover all pools, as in a large corporate
     // network, any free subnet is used.
     let routes = state.nodes().filter(|_| !spec.ingress).filter_map(|node| node.description.as_ref());
-    let routed: BTreeSet<IpNet> = routes.flat_map(|description| description.routes.iter().copied()).collect_set();
+    let routed: BTreeSet<IpNet> = routes.flat_map(|description| description.routes.iter().copied()).collect();
     let free = |pools: &[IpNet], prefix: u8, taken: &[IpNet]| {
         let avoided: Vec<IpNet> = taken.iter().chain(&routed).copied().collect();
         address::first_free_subnet(pools, prefix, &avoided).or_else(|| address::first_free_subnet(pools, prefix, taken))

@@ -3,7 +3,6 @@
 use super::stop::services_of;
 use crate::http_routes::routing;
 use crate::tls::wildcard::order_for;
-use compact::Collect;
 use model::{CertificateOrder, Cluster, ServiceSpec, Timestamp};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,7 +36,8 @@ fn change_failed_orders<'a>(
     cluster.acme.orders.values().find(|order| can_retry(order))?;
     let mut ordered = BTreeSet::new();
     for spec in specs {
-        let hosts = routing::hosts(spec, &cluster.spec.policy.routes).iter().map(ToString::to_string).collect_set();
+        let hosts =
+            routing::hosts(spec, &cluster.spec.policy.routes).iter().map(ToString::to_string).collect::<BTreeSet<_>>();
         ordered.extend(hosts.iter().filter_map(|host| order_for(cluster, host)).map(|(name, _)| name.clone()));
     }
     let mut new = cluster.clone();

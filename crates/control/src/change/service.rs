@@ -9,7 +9,6 @@ use crate::orchestrator::update::roll_back_to;
 use crate::port_restrictions;
 use crate::revision::{begin_rollback, with_spec};
 use crate::{allocator::endpoint, orchestrator::data_versions, orchestrator::depends_on};
-use compact::Collect;
 use model::limits::GOSSIP_PORT;
 use model::{
     Cluster, ContainerSpec, DependencyRef, HostAccess, JobRun, Meta, OnNodeLoss, PortConfig, Protocol, PublishMode,
@@ -332,7 +331,7 @@ pub fn skip_run(service: &mut Service) {
 fn release_unused_ports(service: &mut Service) {
     let spec = service.effective_spec();
     let allocated = spec.match_mesh_ports(&service.endpoint.ports).filter_map(|(_, allocated)| allocated);
-    let needed: BTreeSet<_> = spec.mesh_ports().chain(allocated).filter_map(PortConfig::fixed).collect_set();
+    let needed: BTreeSet<_> = spec.mesh_ports().chain(allocated).filter_map(PortConfig::fixed).collect();
     service.endpoint.ports.retain(|port| needed.contains(&(port.protocol, port.published_port)));
 }
 
@@ -527,7 +526,7 @@ fn check_ports(state: &Snapshot, id: &ServiceId, spec: &ServiceSpec) -> Result<(
 pub(super) fn check_ports_are_free(state: &Snapshot, id: &ServiceId, ports: &[PortConfig]) -> Result<(), Rejection> {
     let named = ports.iter().filter(|p| p.published_port != 0);
     let requested: Vec<&PortConfig> = named.collect();
-    let modes: BTreeSet<_> = requested.iter().map(|p| (p.protocol, p.published_port, p.mode)).collect_set();
+    let modes: BTreeSet<_> = requested.iter().map(|p| (p.protocol, p.published_port, p.mode)).collect();
     let clashes = |other: &&PortConfig| {
         let is_requested = |mode| modes.contains(&(other.protocol, other.published_port, mode));
         is_requested(PublishMode::Ingress) || other.mode == PublishMode::Ingress && is_requested(PublishMode::Host)

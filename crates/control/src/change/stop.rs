@@ -3,8 +3,8 @@
 use super::Rejection;
 use super::stack_copy::is_in_stack;
 use crate::planning::slot;
-use compact::Collect;
 use model::{STACK_LABEL, Service, ServiceRestart, ServiceStop, StartOrder, StopCause, Task, TaskState, Timestamp};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use store::{Snapshot, Transaction};
 
@@ -80,7 +80,8 @@ pub fn restarted(state: &Snapshot, service: &Service, timeout: Option<Duration>,
         let is_successor = service.progress.restart.as_ref().is_some_and(|earlier| !earlier.tasks.contains(&task.id));
         is_successor && task.is_active() && task.status.state < TaskState::Running
     };
-    let tasks = newest.filter(|item| !is_starting(&item.task)).map(|item| item.task.id.clone()).collect_set();
+    let tasks =
+        newest.filter(|item| !is_starting(&item.task)).map(|item| item.task.id.clone()).collect::<BTreeSet<_>>();
     (restarted.progress.restart, restarted.progress.rebalance) =
         (Some(Box::new(ServiceRestart { tasks, timeout })), None);
     restarted

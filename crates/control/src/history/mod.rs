@@ -9,7 +9,6 @@ mod tests;
 
 pub use steps::{ManagerStep, Round, choose_own_side, describe_fork, next_step, record_forks, recorded_fork};
 
-use compact::Collect;
 use model::{Forks, History, HistoryMark, NodeId, NodeState};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -177,7 +176,7 @@ impl HistoryReport {
     pub fn of_manager(node: NodeId, raft_id: u64, addr: String, condition: NodeCondition, state: &Snapshot) -> Self {
         let managers = state.managers().map(|(node, status)| (node.id.clone(), (status.raft_id, status.addr.clone())));
         let forks = state.cluster().map(|cluster| cluster.forks.clone()).unwrap_or_default();
-        let (history, managers) = (state.history().clone(), managers.collect_map());
+        let (history, managers) = (state.history().clone(), managers.collect::<BTreeMap<_, _>>());
         HistoryReport { node, raft_id, addr, condition, history, forks, managers }
     }
 

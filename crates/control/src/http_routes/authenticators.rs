@@ -6,7 +6,6 @@ use crate::allocator::endpoint::{ingress, is_in_mesh};
 use crate::http_routes::forward_auth::{AuthenticatorResolver, can_authenticate};
 use crate::http_routes::routing::service_inputs;
 use crate::revision::with_spec;
-use compact::Collect;
 use model::{Service, ServiceId, Timestamp, UpdateState};
 use std::collections::BTreeSet;
 use store::{Snapshot, Transaction};
@@ -16,7 +15,7 @@ use store::{Snapshot, Transaction};
 pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let resolver = AuthenticatorResolver::new(snapshot);
     let resolved = snapshot.services().flat_map(|service| resolver.of(service)).filter_map(|(_, found)| found);
-    let mut needed: BTreeSet<&ServiceId> = resolved.map(|service| &service.id).collect_set();
+    let mut needed: BTreeSet<&ServiceId> = resolved.map(|service| &service.id).collect();
     if let Some(policy) = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|p| p.route_nodes.is_some()) {
         let file = &policy.routes.traefik.file;
         let (services, inputs): (Vec<_>, Vec<_>) = service_inputs(snapshot, &policy.routes).into_iter().unzip();

@@ -2,10 +2,9 @@
 //! middleware's address contains the authenticator's host name. This module resolves that name from a snapshot of the
 //! swarm's state, without DNS queries.
 
-use compact::Collect;
 use model::{NetworkId, NetworkTarget, STACK_LABEL, Service};
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Snapshot;
 
@@ -107,7 +106,7 @@ fn names(snapshot: &Snapshot) -> Names<'_> {
         for request in &service.effective_spec().task.networks {
             let NetworkTarget::Swarm(network) = &request.network else { continue };
             let all = request.aliases.iter().map(String::as_str).chain([service.spec.name.as_str()]);
-            for name in all.map(str::to_ascii_lowercase).collect_set() {
+            for name in all.map(str::to_ascii_lowercase).collect::<BTreeSet<_>>() {
                 names.entry((network, name)).or_default().push(service);
             }
         }

@@ -5,7 +5,6 @@
 //! data also updates that copy. As a result, only the API parses the file, and only valid data reaches the proxies.
 
 use crate::http_routes::routing::{apply_settings, service_inputs};
-use compact::Collect;
 use model::{Cluster, Data, Dependency, RoutePolicy};
 use routes::{Labels, NativeRoute, ParsedLabels, Resolution, Route, RouteSettings, ServiceInput};
 use std::collections::BTreeSet;
@@ -122,7 +121,7 @@ fn check_routes_stay_open(state: &Snapshot, policy: &RoutePolicy, before: &Route
         return Err(format!("cannot change the route settings, because all routes would reject requests: {problem}"));
     }
     for ((service, old), new) in services.iter().zip(&old).zip(&new) {
-        let known: BTreeSet<&str> = problems(old).map(|(route, _)| route).collect_set();
+        let known: BTreeSet<&str> = problems(old).map(|(route, _)| route).collect();
         if let Some((route, problem)) = problems(new).find(|(route, _)| !known.contains(route)) {
             return Err(format!(
                 "cannot change the route settings, because route {route} of service {} would reject requests: {problem}",

@@ -2,7 +2,6 @@
 
 use super::routing::{WEB_PORTS, parsed_labels, publishes, route_input, spec_input};
 use crate::plural::pluralize;
-use compact::Collect;
 use model::{STACK_LABEL, Service, ServiceId};
 use routes::{Labels, Override, ParsedLabels, RouteConflict, RouteTable};
 use std::collections::BTreeSet;
@@ -65,7 +64,7 @@ impl<'a> Overrides<'a> {
                 ),
             })
         };
-        let all: BTreeSet<String> = table.overrides(at).into_iter().filter_map(describe).collect_set();
+        let all: BTreeSet<String> = table.overrides(at).into_iter().filter_map(describe).collect();
         let more = all.len().checked_sub(OVERRIDES_MAX).filter(|more| *more > 0);
         all.into_iter()
             .take(OVERRIDES_MAX)

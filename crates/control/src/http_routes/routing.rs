@@ -4,7 +4,6 @@
 use crate::autoscale::can_sleep;
 use crate::http_routes::forward_auth::AuthenticatorResolver;
 use crate::traffic_ports::{http_port, is_port_label};
-use compact::{Collect, Sort};
 use model::{PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceSpec, StackCopy};
 use routes::{Host, ParsedLabels, Resolution, Resolutions, RouteInput, RouteSettings, ServiceInput};
 use std::sync::Arc;
@@ -32,7 +31,7 @@ pub fn apply_settings(snapshot: &Snapshot, settings: &RouteSettings, services: V
     }
     if let Some(cluster) = snapshot.cluster().filter(|cluster| !StackCopy::domain(cluster).is_empty()) {
         let copies = cluster.stack_copies.iter().filter(|(_, copy)| !copy.is_drill).map(|(stack, _)| stack);
-        input.copy_hosts.stacks = copies.chain(&cluster.expired_copies).cloned().collect_set();
+        input.copy_hosts.stacks = copies.chain(&cluster.expired_copies).cloned().collect();
         input.copy_hosts.domain = StackCopy::domain(cluster).to_ascii_lowercase();
     }
     input.authenticators = resolutions(AuthenticatorResolver::new(snapshot).of_file(&settings.file));
@@ -53,7 +52,7 @@ pub fn is_users_file(object: &store::Object) -> bool {
 
 fn resolutions(hosts: Vec<(String, Option<&Arc<Service>>)>) -> Resolutions {
     let named = |service: &Arc<Service>| Resolution::Service(service.spec.name.to_string());
-    hosts.into_iter().map(|(host, found)| (host, found.map_or(Resolution::Failed, named))).collect_map()
+    hosts.into_iter().map(|(host, found)| (host, found.map_or(Resolution::Failed, named))).collect()
 }
 
 /// Like [`route_input`], but without the values of the whole swarm.
@@ -63,7 +62,7 @@ pub fn service_inputs<'a>(snapshot: &'a Snapshot, policy: &RoutePolicy) -> Vec<(
     // Include authenticators even if they have no labels, because the proxies need to know their tasks.
     let mut found: Vec<_> =
         services.filter(|(service, input)| !input.is_empty() || service.progress.is_authenticator).collect();
-    found.sort_compact_by_key(|(service, _)| (service.meta.created_at, &service.id));
+    found.sort_by_key(|(service, _)| (service.meta.created_at, &service.id));
     found
 }
 

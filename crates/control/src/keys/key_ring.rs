@@ -7,7 +7,6 @@
 //! and gossip carries the acknowledgments. Acknowledgments are only hints: a node that reports false information can at
 //! most delay a step.
 
-use compact::Sort;
 use model::{SharedKey, Timestamp};
 use std::time::Duration;
 
@@ -81,7 +80,7 @@ pub(crate) fn apply_to_keys(keys: &mut Vec<SharedKey>, step: RotationStep, key: 
         }
         RotationStep::Activate => {
             let newest = newest_id(keys);
-            keys.sort_compact_by_key(|k| k.id != newest);
+            keys.sort_by_key(|k| k.id != newest);
         }
         RotationStep::Retire => keys.truncate(1),
     }

@@ -4,7 +4,6 @@
 //! ring and sent only to the nodes on that network.
 
 use crate::keys::key_ring::{KeyReport, KeyRing, ROTATION_INTERVAL, RotationStep, apply_to_keys, elapsed};
-use compact::Collect;
 use model::{Cluster, EncryptionStage, Network, NodeId, NodeState, Timestamp};
 use std::collections::BTreeSet;
 use store::{ObjectId, Snapshot};
@@ -40,7 +39,7 @@ fn nodes_with_keys(state: &Snapshot, cluster: &Cluster) -> BTreeSet<NodeId> {
     let networks = || state.networks().filter(|network| has_keys(cluster, network));
     let is_ready = |id: &NodeId| state.node(id).is_some_and(|node| node.status.state == NodeState::Ready);
     if networks().any(|network| network.spec.attachable || network.spec.ingress) {
-        return state.nodes().map(|node| node.id.clone()).filter(is_ready).collect_set();
+        return state.nodes().map(|node| node.id.clone()).filter(is_ready).collect::<BTreeSet<_>>();
     }
     let on = |network: &Network| -> Vec<NodeId> {
         let id = ObjectId::from(&network.id);
@@ -48,7 +47,7 @@ fn nodes_with_keys(state: &Snapshot, cluster: &Cluster) -> BTreeSet<NodeId> {
             state.users_of(&id).filter_map(|user| if let ObjectId::Task(id) = user { state.task(id) } else { None });
         tasks.filter_map(|task| task.node_id.clone()).collect()
     };
-    networks().flat_map(|network| on(network)).filter(is_ready).collect_set()
+    networks().flat_map(|network| on(network)).filter(is_ready).collect()
 }
 
 /// Returns the cluster after a rotation step. `key` is used only by the step that creates a key.

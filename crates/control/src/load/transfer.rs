@@ -3,7 +3,6 @@
 
 use super::history::{Series, Subject};
 use super::{Deployment, Load, MAX_DEPLOYMENTS, RequestMeter, RestartCounter};
-use compact::Sort;
 use model::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -60,7 +59,7 @@ impl Load {
                 service.restarts.merge(record.restarts);
                 let all = &mut service.deployments;
                 all.extend(record.deployments);
-                all.sort_compact_by_key(|deployment| deployment.at);
+                all.sort_by_key(|deployment| deployment.at);
                 all.dedup();
                 let excess = all.len().saturating_sub(MAX_DEPLOYMENTS);
                 all.drain(..excess);

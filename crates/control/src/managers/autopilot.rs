@@ -11,7 +11,6 @@
 use crate::RaftGroup;
 use crate::eligibility::down_since;
 use crate::managers::candidates::invalidate_old_manager_certs;
-use compact::Sort;
 use model::{Autopilot, Node, NodeId, NodeState, Role, SPARE_MANAGER_LABEL, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,7 +152,7 @@ fn lost_managers(
             ));
         }
     }
-    lost.sort_compact_by(|(a, m), (b, n)| (a, &m.id).cmp(&(b, &n.id)));
+    lost.sort_by(|(a, m), (b, n)| (a, &m.id).cmp(&(b, &n.id)));
     lost.into_iter().map(|(_, node)| node).collect()
 }
 

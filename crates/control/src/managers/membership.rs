@@ -4,7 +4,6 @@
 //! one change at a time. If the leader fails between two changes, the next leader compares the store with the group
 //! again and applies the remaining changes.
 
-use compact::Collect;
 use model::{Cluster, Node, NodeId, Role, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Snapshot, Transaction};
@@ -61,7 +60,7 @@ pub fn next_step(state: &Snapshot, group: &RaftMembers, deferred: &BTreeSet<u64>
         .managers()
         .filter(|(n, _)| n.spec.role == Role::Manager)
         .map(|(n, m)| (m.raft_id, (&n.id, m.addr.as_str())))
-        .collect_map();
+        .collect();
     let member = |id: &u64| group.voters.contains(id) || group.learners.contains(id);
     // If the store has no managers, the group is still being bootstrapped and nothing may be removed.
     if !desired.is_empty() {

@@ -15,7 +15,6 @@ use crate::orchestrator::{
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{self, Slot, SlotTask, Slots, StopMode};
-use compact::{Collect, Sort};
 use model::{CanaryDeployment, FailureAction, Service, ServiceSpec, SlotKey, TaskState, Timestamp, UpdateState};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -68,7 +67,7 @@ pub(crate) fn reconcile(
 
     let (mut changed, mut canary) = (service.clone(), canary.clone());
     let wanted = || canaries.values().flat_map(Slot::present).filter(|i| i.is_wanted());
-    canary.tasks = wanted().map(|i| i.task.id.clone()).collect_set();
+    canary.tasks = wanted().map(|i| i.task.id.clone()).collect();
     if canary.stable.task != stable.spec.task {
         data_versions::check_still_exist(planner, &stable);
         canary.stable.task = stable.spec.task.clone();
@@ -181,8 +180,8 @@ fn maintain_canaries(context: &mut ServiceContext<'_>, canaries: &mut Slots, sta
     data_versions::update_in_place(context, canaries);
     stop::suspend(context, canaries);
     let mut keys: Vec<&SlotKey> = stable.values().filter(|slot| slot.is_occupied()).map(|slot| &slot.key).collect();
-    keys.sort_compact_by_key(|key| !canaries.get(*key).is_some_and(Slot::is_wanted));
-    let selected: BTreeSet<&SlotKey> = keys.into_iter().take(count).collect_set();
+    keys.sort_by_key(|key| !canaries.get(*key).is_some_and(Slot::is_wanted));
+    let selected: BTreeSet<&SlotKey> = keys.into_iter().take(count).collect();
     for (key, slot) in canaries.iter_mut() {
         if !stable.get(key).is_some_and(Slot::is_occupied) {
             slot.present_mut().for_each(|i| i.stop(StopMode::Remove));

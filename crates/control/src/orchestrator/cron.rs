@@ -7,7 +7,6 @@
 use crate::orchestrator::job;
 use crate::planning::slot::Slots;
 use crate::rehearsal::suspends_schedule;
-use compact::Collect;
 use model::{Concurrency, CronSpec, CronState, JobRun, Service, Timestamp, limits};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -120,7 +119,7 @@ fn may_start(snapshot: &Snapshot, service: &Service, cron: &CronSpec, state: &Cr
 fn unfinished_runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTreeMap<u64, u64> {
     let runs = job::active_runs(snapshot, service, slots).into_iter();
     let is_running = runs.filter(|run| !job::is_finished(snapshot, service, slots, *run));
-    is_running.map(|run| (run, service.completions_of(run))).collect_map()
+    is_running.map(|run| (run, service.completions_of(run))).collect()
 }
 
 /// Returns the iteration number of the next run. This is usually the current number plus one. However, a service update

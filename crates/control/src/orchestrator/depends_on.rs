@@ -12,7 +12,6 @@ use crate::eligibility::{Eligibility, eligibility, is_down};
 use crate::planning::dirty::SpecMatchCache;
 use crate::planning::slot::{self, Slot, Slots};
 use crate::plural::pluralize;
-use compact::Collect;
 use model::{
     DependencyCondition, Mode, PendingChange, PortConfig, PublishMode, Service, ServiceName, ServiceProgress,
     ServiceRevision, ServiceSpec, Task, TaskCause, TaskState,
@@ -63,7 +62,7 @@ pub(crate) fn defer_change(old: Option<&Service>, new: &mut Service) {
 /// service may need the ports.
 fn only_closes_ports(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let [mut was, is] = [old, new].map(|spec| spec.endpoint.clone().unwrap_or_default());
-    let kept = is.ports.iter().collect_set();
+    let kept = is.ports.iter().collect::<BTreeSet<_>>();
     was.ports.retain(|port| port.mode == PublishMode::Host || kept.contains(port));
     old.task == new.task && was == is
 }
@@ -72,7 +71,7 @@ fn only_closes_ports(old: &ServiceSpec, new: &ServiceSpec) -> bool {
 /// spec that is still in effect.
 fn close_ports(earlier: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
     let [old, new]: [BTreeSet<&PortConfig>; 2] =
-        [old, new].map(|spec| spec.endpoint.iter().flat_map(|e| &e.ports).collect_set());
+        [old, new].map(|spec| spec.endpoint.iter().flat_map(|e| &e.ports).collect::<BTreeSet<_>>());
     if let Some(endpoint) = &mut earlier.endpoint {
         endpoint.ports.retain(|port| new.contains(port) || !old.contains(port));
     }

@@ -1,7 +1,6 @@
 //! The constraint enforcer: finds the tasks that must leave their node because the node has changed (SwarmKit
 //! manager/orchestrator/constraintenforcer).
 
-use compact::{Collect, Sort};
 use model::{Availability, GenericResource, Node, Service, Task, TaskSpec, UpdateState, UpdateStatus};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,9 +58,9 @@ fn has_capacity(snapshot: &Snapshot, task: &Task, node: &Node) -> bool {
     // A standby (a replacement that is prepared but not yet started) shares the reservations of the task that it
     // replaces on this node. The standby is checked only after the old task has been stopped.
     let started = tasks.iter().filter(|t| !t.is_held_back()).map(|t| (t.service_id.clone(), t.slot_key()));
-    let started: BTreeSet<_> = started.collect_set();
+    let started: BTreeSet<_> = started.collect();
     tasks.retain(|t| !t.is_held_back() || !started.contains(&(t.service_id.clone(), t.slot_key())));
-    tasks.sort_compact_by(|a, b| a.meta.created_at.cmp(&b.meta.created_at).then_with(|| a.id.cmp(&b.id)));
+    tasks.sort_by(|a, b| a.meta.created_at.cmp(&b.meta.created_at).then_with(|| a.id.cmp(&b.id)));
     let mut left = description.resources;
     let mut generic = GenericPool::of(&description.generic);
     for other in tasks {

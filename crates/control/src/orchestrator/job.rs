@@ -12,7 +12,6 @@ use crate::orchestrator::restart::may_restart;
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{self, RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::rehearsal::suspends_schedule;
-use compact::Collect;
 use model::{Concurrency, Mode, Service, SlotId, SlotKey, TaskState, limits};
 use std::collections::BTreeSet;
 use store::Snapshot;
@@ -58,7 +57,7 @@ pub fn active_runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTr
     // An update of a scheduled job affects future runs, not the current one.
     let Some(state) = &service.progress.cron else { return BTreeSet::new() };
     let Some(last) = state.started else { return BTreeSet::new() };
-    let mut runs = compact::set([last]);
+    let mut runs = BTreeSet::from([last]);
     if cron.concurrency != Concurrency::Replace {
         // An earlier run is in `state.open` if it was unfinished when the latest run started. All other earlier runs
         // stay finished, even if the nodes or the service change later.
@@ -175,7 +174,7 @@ fn stop_other_runs(context: &ServiceContext<'_>, slots: &mut Slots) {
 fn prune_runs(context: &ServiceContext<'_>, slots: &mut Slots) {
     let keep = runs_kept(context.snapshot, context.service);
     let Some(keep) = keep.filter(|_| !context.service.progress.is_run_skipped) else { return };
-    let runs: BTreeSet<u64> = runs_of(slots).collect_set();
+    let runs: BTreeSet<u64> = runs_of(slots).collect();
     let is_done =
         |run: &u64| !context.runs.contains(run) || is_finished(context.snapshot, context.service, slots, *run);
     let finished = runs.into_iter().rev().filter(is_done);

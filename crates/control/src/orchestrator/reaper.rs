@@ -6,7 +6,6 @@ use crate::orchestrator::{paused_update, restart, update};
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{Slot, SlotTask, Slots};
 use crate::volumes::local_data;
-use compact::{Collect, Sort};
 use model::{Task, TaskId, TaskState, UpdateState, limits};
 use std::collections::BTreeSet;
 use store::Snapshot;
@@ -138,7 +137,7 @@ fn update_evidence(context: &ServiceContext<'_>, slot: &Slot) -> BTreeSet<TaskId
     let of_update = || slot.present().filter(|i| of_update(i));
     let (youngest, changed) =
         (of_update().max_by_key(|i| i.task.meta.created_at), of_update().max_by_key(|i| i.task.meta.version));
-    [before, first, last, youngest, changed].into_iter().flatten().map(|i| i.task.id.clone()).collect_set()
+    [before, first, last, youngest, changed].into_iter().flatten().map(|i| i.task.id.clone()).collect()
 }
 
 /// Trims the slot to `keep` tasks by deleting its oldest dead tasks. Tasks in `evidence` are never deleted.
@@ -159,6 +158,6 @@ fn prune_slot(slot: &mut Slot, keep: usize, evidence: &BTreeSet<TaskId>, counts_
         !i.task.should_run() && i.task.status.state.is_terminal() && !is_protected
     };
     let mut dead: Vec<&mut SlotTask> = slot.present_mut().filter(dead).collect();
-    dead.sort_compact_by_key(|i| !(counts_attempts && i.was_suspended()));
+    dead.sort_by_key(|i| !(counts_attempts && i.was_suspended()));
     dead.into_iter().take(excess).for_each(SlotTask::remove);
 }

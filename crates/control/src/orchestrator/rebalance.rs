@@ -30,7 +30,6 @@ use crate::planning::slot_history::{is_disposable, unmanaged_data};
 use crate::planning::ties::Ties;
 use crate::scheduler::{ClusterView, NodeAssignment, TaskDistribution, TaskRequirements};
 use crate::volume_location::{follows_project, is_tmpfs_volume, needs_neighbors, operation_in_progress};
-use compact::{Collect, Sort};
 use model::{
     Mode, NodeId, Preference, Rebalance, Service, ServiceProgress, SlotKey, Task, TaskMove, TaskState, UpdateOrder,
     limits,
@@ -212,7 +211,7 @@ fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<
     // Only the fullest node of each branch matters: if moving a task off that node does not improve the balance, no
     // other move from the branch will.
     let mut fullest: BTreeMap<Vec<&str>, (usize, usize, &NodeId)> = BTreeMap::new();
-    let nodes: BTreeSet<&NodeId> = tasks.iter().filter_map(|t| t.node_id.as_ref()).collect_set();
+    let nodes: BTreeSet<&NodeId> = tasks.iter().filter_map(|t| t.node_id.as_ref()).collect();
     for node in nodes {
         let Some(path) = counts.path(node) else { continue };
         let fill = (counts.tasks_on(node), view.active_on(node), node);
@@ -220,7 +219,7 @@ fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<
         *most = (*most).max(fill);
     }
     let mut sources: Vec<_> = fullest.into_values().collect();
-    sources.sort_compact_by(|a, b| b.cmp(a));
+    sources.sort_by(|a, b| b.cmp(a));
     for (_, _, from) in sources {
         let Some(task) = tasks.iter().filter(|t| t.node_id.as_ref() == Some(from)).max_by_key(|t| t.slot_key()) else {
             continue;

@@ -20,7 +20,6 @@ use crate::{
     orchestrator::placement, orchestrator::reaper, orchestrator::rebalance, orchestrator::replicated,
     orchestrator::restart, orchestrator::update, volumes,
 };
-use compact::Sort;
 use model::{Mode, Service, ServiceId, VolumeOperation};
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -200,7 +199,7 @@ fn add_to_plan(planner: &mut Planner<'_>, id: &ServiceId, slots: Slots) -> bool 
     if groups.is_empty() {
         return false;
     }
-    groups.sort_compact_by_key(|g| g.order(planner.snapshot));
+    groups.sort_by_key(|g| g.order(planner.snapshot));
     planner.check(match planner.snapshot.service(id) {
         Some(service) => Check::Unchanged { id: id.into(), version: service.meta.version },
         None => Check::Absent { id: id.into() },

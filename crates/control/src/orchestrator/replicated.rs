@@ -6,7 +6,6 @@ use crate::planning::context::ServiceContext;
 use crate::planning::slot::{self, RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::volume_location::VolumeLocator;
 use crate::volumes::local_data;
-use compact::Sort;
 use model::{SlotId, SlotKey, TaskState};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,7 +74,7 @@ fn scale_down(context: &ServiceContext<'_>, slots: &mut Slots, keep: usize) {
         SlotId::Node(_) => 0,
     };
     let mut occupied: Vec<_> = slots.iter().filter(|(_, s)| s.is_occupied()).collect();
-    occupied.sort_compact_by_key(|(key, _)| Reverse(busyness(key)));
+    occupied.sort_by_key(|(key, _)| Reverse(busyness(key)));
     let mut copies: BTreeMap<_, usize> = BTreeMap::new();
     let mut order = Vec::new();
     for (key, slot) in occupied {

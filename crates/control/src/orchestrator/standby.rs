@@ -14,7 +14,6 @@ use crate::planning::slot::{Handover, Slot, SlotTask, Slots, StopMode};
 use crate::planning::ties::Ties;
 use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements, reserves};
 use crate::volume_location::required_paths;
-use compact::Collect;
 use model::{
     NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskSpec, TaskState, UpdateState, limits,
 };
@@ -138,7 +137,7 @@ fn old_tasks_of_waiting_updates<'a>(planner: &mut Planner<'a>, own: &Service) ->
         tasks.filter(|t| t.is_active() && t.node_id.is_some() && is_old(t)).collect()
     };
     let others = snapshot.unplaced_tasks().filter(|t| t.service_id != own.id && reserves(t));
-    let waiting: BTreeMap<&ServiceId, &Task> = others.map(|t| (&t.service_id, t.as_ref())).collect_map();
+    let waiting: BTreeMap<&ServiceId, &Task> = others.map(|t| (&t.service_id, t.as_ref())).collect();
     let mut updates: Vec<(&Task, Vec<&Task>)> =
         waiting.into_values().map(|new| (new, old_tasks(&new.service_id, &new.spec, &new.host_ports))).collect();
     let all_old = updates.iter().flat_map(|(_, old)| old.iter().copied());

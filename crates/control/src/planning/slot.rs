@@ -302,7 +302,7 @@ impl Slot {
         };
         // A canary runs beside the task that has the volumes.
         let kept = service.kept_volumes().filter(|_| service.progress.canary.is_none());
-        let kept_volumes = compact::Collect::collect_map(kept.map(|(path, name)| (path.clone(), name.clone())));
+        let kept_volumes = kept.map(|(path, name)| (path.clone(), name.clone())).collect::<BTreeMap<_, _>>();
         task.set_data(model::TaskData { kept_volumes, ..model::TaskData::default() });
         self.items.push(SlotTask { task: Arc::new(task), edit: Edit::Created });
     }

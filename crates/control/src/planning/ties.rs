@@ -15,8 +15,8 @@ use crate::volume_location::{
     BoundPath, PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, excludes_all_nodes, follows_project,
     host, local_paths, node_name, only_node, pinned_volumes, required_paths,
 };
-use compact::Collect;
 use model::{Constraint, DataSource, LeftData, Mount, NodeId, Service, StopReason, Task, TaskCause};
+use std::collections::BTreeMap;
 use store::Snapshot;
 
 /// The maximum number of entries in a task's record of the data that it left behind.
@@ -327,7 +327,7 @@ impl Ties {
         // A volume's own record remembers its copies.
         let earlier = self.left_earlier.iter().filter(|old| !matches!(old.source, DataSource::Volume(_))).cloned();
         let all = tied.chain(volumes).chain(earlier).filter(|data| data.node != *node);
-        let all = all.map(|data| ((data.source.clone(), data.node.clone()), data)).collect_map();
+        let all = all.map(|data| ((data.source.clone(), data.node.clone()), data)).collect::<BTreeMap<_, _>>();
         all.into_values().rev().take(LEFT_BEHIND_MAX).collect()
     }
 }

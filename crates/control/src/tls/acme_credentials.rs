@@ -6,7 +6,6 @@
 
 use crate::backup_settings::env_file;
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
-use compact::Collect;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -211,7 +210,7 @@ impl Variables {
             let alias = ALIASES.iter().find_map(|(from, to)| Some(format!("{to}{}", entry.key.strip_prefix(from)?)));
             (alias.unwrap_or_else(|| entry.key.to_owned()), entry.value)
         });
-        Ok(Variables(entries.collect_map()))
+        Ok(Variables(entries.collect::<BTreeMap<_, _>>()))
     }
 
     fn get(&self, key: &str) -> Option<String> {

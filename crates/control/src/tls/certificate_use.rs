@@ -2,7 +2,6 @@
 //! secret, so it looks unused, but removing it would break HTTPS for the certificate's hosts. This module does no I/O.
 
 use crate::http_routes::routing;
-use compact::Collect;
 use model::{Dependency, DependencyId, DependencySpec, Service, Timestamp};
 use routes::Host;
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,6 +107,6 @@ pub(crate) fn replacements(
             used.extend((lost.len() < before).then_some(other));
         }
     }
-    let services: BTreeSet<String> = lost.iter().map(|(_, service)| service.spec.name.to_string()).collect_set();
+    let services: BTreeSet<String> = lost.iter().map(|(_, service)| service.spec.name.to_string()).collect();
     if services.is_empty() { Ok(used) } else { Err(services.into_iter().collect()) }
 }

@@ -1,14 +1,14 @@
 //! Finds the anonymous volumes of tasks.
 
-use compact::{Collect, Sort};
 use model::{Task, VolumeOperation};
+use std::collections::BTreeMap;
 use store::Snapshot;
 
 /// Returns the container paths of the task's anonymous volumes. A status that release 0.2.0 stored has only these.
 pub fn anonymous_paths(task: &Task) -> Vec<&str> {
     let reported = task.status.container.iter().flat_map(|c| &c.anonymous_volumes);
     let mut paths: Vec<&str> = reported.chain(task.anonymous_volumes().keys()).map(String::as_str).collect();
-    paths.sort_compact();
+    paths.sort();
     paths.dedup();
     paths
 }
@@ -18,5 +18,5 @@ pub fn tasks_with_data<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperatio
     let tasks = operation.volumes.keys().flat_map(|name| snapshot.tasks_mounting(name)).map(AsRef::as_ref);
     let tasks = tasks.filter(|task| task.node_id == operation.source && task.job_iteration.is_none());
     let tasks = tasks.filter(|task| !task.status.state.is_terminal() || task.parked.is_some());
-    tasks.map(|task| (&task.id, task)).collect_map().into_values().collect()
+    tasks.map(|task| (&task.id, task)).collect::<BTreeMap<_, _>>().into_values().collect()
 }

@@ -1,6 +1,5 @@
 //! Relates the [names](VolumeName::of_path) under which operations handle host paths to services and tasks.
 
-use compact::Collect;
 use model::{NodeId, PathContent, PathPresence, STACK_LABEL, Service, Task, VolumeName};
 
 use std::collections::BTreeSet;
@@ -37,7 +36,7 @@ fn is_in(service: &Service, stack: &str) -> bool {
 pub fn path_nodes<'a>(snapshot: &'a Snapshot, service: &'a Service, path: &str) -> BTreeSet<&'a NodeId> {
     let found = service.progress.data.paths.get(path).into_iter().flat_map(|location| &location.with_data);
     let tasks = snapshot.tasks_of_service(&service.id).filter(|task| task.should_run() && task.has_started());
-    found.chain(tasks.filter_map(|task| task.node_id.as_ref())).collect_set()
+    found.chain(tasks.filter_map(|task| task.node_id.as_ref())).collect()
 }
 
 /// Returns the changed services after the host paths among `names` have arrived on `target`. Without a target, the
@@ -58,7 +57,7 @@ pub fn with_paths_on<'a>(
         let mut changed = Service::clone(own.first().map(|_| service)?);
         for (path, location) in &mut changed.progress.data.paths {
             if own.iter().any(|(_, root)| Path::new(path).starts_with(root)) {
-                location.with_data = target.cloned().into_iter().collect_set();
+                location.with_data = target.cloned().into_iter().collect();
                 location.lacking.retain(|node| Some(node) != target);
                 location.presence.clone_from(&presence);
                 location.relocated_at = now;

@@ -8,8 +8,8 @@
 use super::hold::node_name;
 use super::observe::on_node_loss;
 use crate::scheduler::RequiredPath;
-use compact::Collect;
 use model::{Node, NodeId, OnNodeLoss, PathPresence, Service, TaskSpec};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use store::Snapshot;
@@ -68,7 +68,7 @@ pub fn required_paths(snapshot: &Snapshot, service: &Service, spec: &TaskSpec) -
         let presence = known_presence(snapshot, service, spec, path)?.clone();
         Some(RequiredPath { path: path.to_owned(), presence })
     };
-    paths.collect_set().into_iter().filter_map(required).collect()
+    paths.collect::<BTreeSet<_>>().into_iter().filter_map(required).collect()
 }
 
 /// Returns the paths that keep the service on its node.

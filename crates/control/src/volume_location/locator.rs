@@ -12,7 +12,6 @@ use super::observe::{Evidence, observe, on_node_loss, relocate};
 use super::{is_same_stack, pinned_volumes};
 use crate::backup_settings::{ServiceBackup, SwarmBackup};
 use crate::eligibility::is_down;
-use compact::Sort;
 use groups::Groups;
 use model::{
     Availability, NodeId, NodeState, OnNodeLoss, OperationKind, Service, ServiceName, Task, TaskSpec, Volume,
@@ -117,7 +116,7 @@ impl<'a> VolumeLocator<'a> {
         let (snapshot, name) = (self.snapshot, &service.spec.name);
         let mut locations: Vec<VolumeLocation> = volumes.filter_map(|volume| self.locate(name, spec, volume)).collect();
         // The data that the service has used before comes first.
-        locations.sort_compact_by_key(|location| !location.copy.services.contains(name));
+        locations.sort_by_key(|location| !location.copy.services.contains(name));
         let target = match on_node_loss(snapshot, service) {
             OnNodeLoss::Wait | OnNodeLoss::Restore | OnNodeLoss::Failover => {
                 waiting_target(snapshot, service, spec, &locations)

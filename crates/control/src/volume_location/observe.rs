@@ -5,7 +5,6 @@
 
 use super::pinned_volumes;
 use crate::eligibility::{down_since, is_down};
-use compact::Sort;
 use model::{
     Availability, CopyOrigin, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId,
     ServiceName, Staleness, Task, TaskCause, TaskState, Timestamp, Volume, VolumeCopy, VolumeName, WriteLoss,
@@ -54,7 +53,7 @@ pub fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence) -> Vo
         services.entry(&task.service_name).or_default().push(task);
     }
     for tasks in services.values_mut() {
-        tasks.sort_compact_by_key(|t| {
+        tasks.sort_by_key(|t| {
             Reverse((
                 t.has_started(),
                 t.job_iteration,
@@ -150,7 +149,7 @@ pub(super) fn relocate(snapshot: &Snapshot, volume: &mut Volume, task: &Task) {
         let (service, stack) = (task.service_name.clone(), stack.cloned().unwrap_or_default());
         volume.anonymous.get_or_insert(model::AnonymousMount { service, stack, path: path.clone() });
     }
-    let mut moving = compact::set([task.service_name.clone()]);
+    let mut moving = BTreeSet::from([task.service_name.clone()]);
     if let Some(old) = volume.copies.iter_mut().find(|copy| copy.services.contains(&task.service_name)) {
         if old.node == *node {
             return;

@@ -10,7 +10,6 @@ use super::error::OperationError;
 use crate::eligibility::is_down;
 use crate::volume_location::path_writers;
 use crate::volume_location::{Evidence, host, node_name, observe};
-use compact::Collect;
 use model::{Mode, NodeId, Service, Task, TemplateValue, Volume, VolumeCopy, VolumeName, VolumeOperation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,7 +53,7 @@ impl<'a> Group<'a> {
     ) -> Result<Group<'a>, OperationError> {
         let mut group = Group::default();
         let mut services = BTreeMap::new();
-        let mut seen = compact::set([name.clone()]);
+        let mut seen = BTreeSet::from([name.clone()]);
         let mut pending = vec![locate(snapshot, name)];
         while let Some(volume) = pending.pop() {
             for User { service, slot } in users(snapshot, &volume, source) {
@@ -169,7 +168,7 @@ pub fn users<'a>(snapshot: &'a Snapshot, volume: &Volume, node: Option<&NodeId>)
         |service: &&Arc<Service>| service.spec.replicas() > Some(1) && service.local_mounts(1).any(|m| m.per_slot);
     let unindexed = current_copies(volume).next().is_none().then(|| snapshot.services().filter(has_more_volumes));
     let candidates = recorded.chain(snapshot.services_referencing(&id)).chain(unindexed.into_iter().flatten());
-    let services: BTreeMap<_, _> = candidates.map(|service| (&service.spec.name, service)).collect_map();
+    let services: BTreeMap<_, _> = candidates.map(|service| (&service.spec.name, service)).collect();
     let user = |service: &'a Arc<Service>| Some(User { service, slot: slot_of(snapshot, service, &volume.id)? });
     let is_here = |service: &&Arc<Service>| volume.copy_of(&service.spec.name).is_none_or(|c| Some(&c.node) == node);
     services.into_values().filter(is_here).filter_map(user).collect()

@@ -6,7 +6,6 @@ use super::project::{destination, require_no_bound_paths};
 use super::target::Targets;
 use crate::eligibility::is_down;
 use crate::volume_location::{node_name, on_node_loss};
-use compact::{Collect, Sort};
 use model::{
     Availability, NodeId, OnNodeLoss, OperationKind, OperationOutcome, OperationTrigger, Timestamp, VolumeName,
     VolumeOperation,
@@ -38,7 +37,7 @@ pub fn drain_plan(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, _now: T
     if let Some(operation) = snapshot.operations_of(name).find(is_moving)
         && let Some(target) = operation.target.clone()
     {
-        return Ok(MovePlan { volumes: operation.volumes.keys().cloned().collect_set(), target });
+        return Ok(MovePlan { volumes: operation.volumes.keys().cloned().collect(), target });
     }
     let hostname = node_name(snapshot, node);
     if is_down(snapshot.node(node)) {
@@ -115,7 +114,7 @@ pub fn choose_target(
 
 /// Returns the nodes that received the volumes in one of the attempts, but did not run their tasks.
 pub fn rejecting_nodes(attempts: &[&Arc<VolumeOperation>]) -> BTreeSet<NodeId> {
-    attempts.iter().filter(|o| o.details.start_failure.is_some()).filter_map(|o| o.target.clone()).collect_set()
+    attempts.iter().filter(|o| o.details.start_failure.is_some()).filter_map(|o| o.target.clone()).collect()
 }
 
 /// Returns the unsuccessful attempts to take the volume off `source`, newest first. Ignores attempts made before that
@@ -131,6 +130,6 @@ pub fn failed_attempts<'a>(
         o.trigger == trigger && o.source.as_ref() == Some(source) && o.meta.created_at >= since && !o.is_in_progress()
     };
     let mut attempts: Vec<_> = snapshot.operations_of(name).filter(is_attempt).collect();
-    attempts.sort_compact_by_key(|operation| Reverse(operation.meta.created_at));
+    attempts.sort_by_key(|operation| Reverse(operation.meta.created_at));
     attempts.into_iter().take_while(|o| o.outcome != Some(OperationOutcome::Succeeded) || o.error().is_some()).collect()
 }

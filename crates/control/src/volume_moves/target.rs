@@ -6,7 +6,6 @@ use crate::node_fault;
 use crate::planning::{kept_places, preemption};
 use crate::scheduler::{ClusterView, TaskDistribution, TaskRequirements, unavailable};
 use crate::volume_location::{node_name, required_paths};
-use compact::Collect;
 use model::{Node, NodeId, NodeState, Service, Standby, UpdateState, Volume, VolumeCopy, VolumeOperation};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -82,7 +81,8 @@ impl<'a> Targets<'a> {
         let is_avoided = |node: &Node| avoid.contains(&node.id) || node_fault::is_avoided(snapshot, node);
         let is_of_group =
             |standby: &&Arc<Standby>| standby.round.is_some() && !standby.volumes.is_disjoint(&self.group.volumes);
-        let with_standby = snapshot.standbys().filter(is_of_group).map(|standby| &standby.node).collect_set();
+        let with_standby =
+            snapshot.standbys().filter(is_of_group).map(|standby| &standby.node).collect::<BTreeSet<_>>();
         nodes.sort_by_cached_key(|node| {
             let has_original = self.volumes.iter().any(|v| v.copy_on(&node.id).is_some_and(VolumeCopy::is_original));
             let load = (self.with_copies.contains(&node.id), self.view.active_on(&node.id));

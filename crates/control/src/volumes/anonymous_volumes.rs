@@ -11,7 +11,6 @@ use crate::planning::{kept_places, slot};
 use crate::scheduler::{HeldResources, TaskDistribution};
 use crate::volume_location::anonymous::{anonymous_paths, tasks_with_data};
 use crate::volume_location::{VolumeLocator, bound_paths, node_name, on_node_loss, pinned_volumes};
-use compact::Collect;
 use model::{
     Availability, DataSource, LeftData, NodeId, OnNodeLoss, Parked, Service, ServiceId, ServiceSpec, Task, TaskState,
     UpdateOrder, VolumeOperation, limits,
@@ -38,7 +37,7 @@ fn replaces_start_first(service: &Service) -> bool {
 }
 
 fn list<'a>(paths: impl IntoIterator<Item = &'a str>) -> Option<String> {
-    let paths: BTreeSet<&str> = paths.into_iter().collect_set();
+    let paths: BTreeSet<&str> = paths.into_iter().collect();
     let paths: Vec<&str> = paths.into_iter().take(limits::STATUS_ANONYMOUS_VOLUMES_MAX).collect();
     (!paths.is_empty()).then(|| paths.join(", "))
 }
@@ -236,7 +235,7 @@ fn newly_left(task: &Task, record: &[LeftData], known: &[LeftData]) -> Vec<Strin
     let line = |node: &String| {
         Some(left_behind(task, &places(new().filter(|d| d.hostname == *node).map(|d| &d.source))?, node))
     };
-    new().map(|data| &data.hostname).collect_set().into_iter().filter_map(line).collect()
+    new().map(|data| &data.hostname).collect::<BTreeSet<_>>().into_iter().filter_map(line).collect()
 }
 
 /// Returns the end of a warning about a task whose image declares volumes. Their files keep its named volumes from moving.
@@ -264,7 +263,7 @@ pub fn operation_warnings(snapshot: &Snapshot, operation: &VolumeOperation) -> V
                 + &refusal(task).unwrap_or_default(),
         )
     });
-    bounded(lines.collect_set(), "task would leave its data behind", "tasks would leave their data behind")
+    bounded(lines.collect::<BTreeSet<_>>(), "task would leave its data behind", "tasks would leave their data behind")
 }
 
 /// Returns the lines of `service why` about the data outside named volumes.
@@ -277,8 +276,10 @@ pub fn explain(snapshot: &Snapshot, service: &Service) -> Vec<String> {
             format!("{name}.{slot} started without its data: {} is on node {}", data.source, data.hostname)
         })
     });
-    let mut lines = bounded(records.collect_set(), "task started without its data", "tasks started without their data");
-    let Some(places) = places(&tasks.clone().flat_map(|task| unmanaged_data(service, task)).collect_set()) else {
+    let mut lines =
+        bounded(records.collect::<BTreeSet<_>>(), "task started without its data", "tasks started without their data");
+    let Some(places) = places(&tasks.clone().flat_map(|task| unmanaged_data(service, task)).collect::<BTreeSet<_>>())
+    else {
         return lines;
     };
     if !bound_paths(snapshot, service).is_empty() {
@@ -302,7 +303,7 @@ pub fn explain(snapshot: &Snapshot, service: &Service) -> Vec<String> {
         );
     }
     let in_use: BTreeSet<_> =
-        all.iter().filter(|task| task.should_run()).flat_map(|task| task.anonymous_volumes().values()).collect_set();
+        all.iter().filter(|task| task.should_run()).flat_map(|task| task.anonymous_volumes().values()).collect();
     let earlier =
         all.iter().filter(|task| has_node(snapshot, task) && is_same_container(&task.spec, &service.spec.task));
     let unused = earlier.flat_map(|task| {
@@ -312,6 +313,6 @@ pub fn explain(snapshot: &Snapshot, service: &Service) -> Vec<String> {
             Some(format!("an earlier task's data in {path} is kept in anonymous volume {name} on node {node}"))
         })
     });
-    lines.extend(bounded(unused.collect_set(), "anonymous volume is kept", "anonymous volumes are kept"));
+    lines.extend(bounded(unused.collect::<BTreeSet<_>>(), "anonymous volume is kept", "anonymous volumes are kept"));
     lines
 }

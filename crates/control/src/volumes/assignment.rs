@@ -7,7 +7,6 @@ use crate::planning::slot::{Slot, Slots};
 use crate::planning::slot_history::is_disposable;
 use crate::planning::ties::Ties;
 use crate::volume_location::{Evidence, observe, on_node_loss, pinned_volumes};
-use compact::Collect;
 use model::{CopyOrigin, LocalMount, NodeId, OnNodeLoss, Service, Task, TaskCause, TaskData, Timestamp, VolumeName};
 use std::collections::BTreeMap;
 use store::Snapshot;
@@ -31,7 +30,7 @@ pub(crate) fn describe_data(context: &ServiceContext<'_>, task: &mut Task, node:
         creates_paths: service.progress.data.is_compose && !misses_files(snapshot, service, task, node),
         is_exclusive: service.progress.data.is_exclusive && !service.shares_data(),
         kept_volumes,
-        directories: task.local_mounts().filter_map(directory).collect_map(),
+        directories: task.local_mounts().filter_map(directory).collect(),
         left_behind: if context.bugs.leave_data_silently.is_on() {
             Vec::new()
         } else {
@@ -77,7 +76,7 @@ fn expected_marks(
         let mark = task.required_volumes.contains(&name).then(recorded).flatten();
         (name, mark.unwrap_or_default())
     };
-    pinned_volumes(task, service).filter(|_| snapshot.is_upgraded()).map(expected).collect_map()
+    pinned_volumes(task, service).filter(|_| snapshot.is_upgraded()).map(expected).collect()
 }
 
 /// Returns whether all services that share the node's current copy have the `start-empty` policy, or `None` without such

@@ -8,8 +8,8 @@ use crate::planning::slot::{Slot, Slots};
 use crate::planning::slot_history::is_same_container;
 use crate::volume_location::has_current_files;
 use crate::volume_location::local_paths;
-use compact::Collect;
 use model::{AnonymousVolumes, LocalMount, NodeId, STACK_LABEL, Service, Task, TaskData, TaskState};
+use std::collections::BTreeSet;
 use store::Snapshot;
 
 /// Gives a service Compose's behavior. A new one continues with the anonymous volumes of an earlier one of its name.
@@ -62,7 +62,7 @@ fn recorded_volumes(snapshot: &Snapshot, service: &Service, node: Option<&NodeId
         volume.copy_of(name).filter(|copy| node.is_none_or(|node| *node == copy.node))?;
         Some((volume.meta.created_at, mount.path.clone(), volume.id.clone()))
     });
-    own.collect_set().into_iter().map(|(_, path, volume)| (path, volume)).collect_map()
+    own.collect::<BTreeSet<_>>().into_iter().map(|(_, path, volume)| (path, volume)).collect()
 }
 
 /// Stores the data of the task that started last. Returns true if the service or a task changes. The control loops
@@ -86,7 +86,7 @@ pub(crate) fn record_compose_data(planner: &mut Planner<'_>, service: &Service, 
     let mut data = service.progress.data.clone();
     for path in local_paths(service, &last.spec).filter(|path| has_current_files(service, &last, path)) {
         let location = data.paths.entry(path.to_owned()).or_default();
-        location.with_data = compact::set([node.clone()]);
+        location.with_data = BTreeSet::from([node.clone()]);
         location.lacking.remove(node);
     }
     let mut has_edits = false;

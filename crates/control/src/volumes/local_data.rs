@@ -11,7 +11,6 @@ use crate::planning::plan::Planner;
 use crate::planning::slot::{Slot, Slots};
 use crate::planning::slot_history::{has_node, holders, is_disposable, is_same_container, started};
 use crate::scheduler::TaskDistribution;
-use compact::Sort;
 use model::{Mode, Parked, SlotKey, Task, TaskData, TaskId, TaskState};
 use std::cmp::Reverse;
 use store::Snapshot;
@@ -145,6 +144,6 @@ pub(crate) fn parked_slots(context: &ServiceContext<'_>, slots: &Slots) -> Vec<S
         Some((Reverse((has_node(context.snapshot, task), task.parked)), &slot.key))
     });
     let mut parked: Vec<_> = parked.collect();
-    parked.sort_compact();
+    parked.sort();
     parked.into_iter().map(|(_, key)| key.clone()).collect()
 }

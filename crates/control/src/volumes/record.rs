@@ -5,7 +5,6 @@
 use crate::planning::plan::Planner;
 use crate::planning::slot::Slots;
 use crate::volume_location::{Evidence, mark_of, observe};
-use compact::Sort;
 use model::{ServiceId, ServiceName, Task, Volume, VolumeName, limits};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -99,7 +98,7 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
             && v.replaced.is_empty()
             && v.copies.len() + v.forgotten.len() + v.only_separate().count() <= 1
     };
-    unused.sort_compact_by_key(|volume| (is_plain(volume), Reverse(volume.meta.version)));
+    unused.sort_by_key(|volume| (is_plain(volume), Reverse(volume.meta.version)));
     for volume in unused.into_iter().skip(limits::UNUSED_VOLUMES_MAX).rev() {
         if planner.is_full() {
             break;

@@ -10,7 +10,6 @@ use crate::volume_location::{
     PlacementTarget, VolumeLocator, bound_paths, follows_project, host, is_same_stack, node_name, on_node_loss,
     pinned_volumes,
 };
-use compact::Collect;
 use model::{
     Availability, Concurrency, LocalMount, Mode, Mount, NodeId, OnNodeLoss, OperationOutcome, Service, ServiceId,
     ServiceSpec, Task, Timestamp, UpdateConfig, UpdateOrder, VolumeName,
@@ -149,7 +148,11 @@ pub fn pending_warnings(snapshot: &Snapshot, is_selected: impl Fn(&Task) -> bool
             PlacementTarget::Any | PlacementTarget::Node(_) => None,
         }
     });
-    bounded(lines.collect_set(), "task stays pending because of a volume", "tasks stay pending because of a volume")
+    bounded(
+        lines.collect::<BTreeSet<_>>(),
+        "task stays pending because of a volume",
+        "tasks stay pending because of a volume",
+    )
 }
 
 /// Returns the volumes that would tie a new task in this slot to their node. Callers always count `slot` from 1. A
@@ -398,7 +401,7 @@ pub fn drain_warnings(base: &Snapshot, end: &Snapshot, now: Timestamp) -> Vec<St
         });
         current_on(end, &node.id).filter_map(move |volume| stays_behind(end, &node.id, &volume.id, now)).chain(waiting)
     });
-    bounded(lines.collect_set(), "volume stays on a drained node", "volumes stay on a drained node")
+    bounded(lines.collect::<BTreeSet<_>>(), "volume stays on a drained node", "volumes stay on a drained node")
 }
 
 /// Returns true if a move to the node succeeded between the states `base` and `end`.
@@ -446,7 +449,7 @@ pub fn dry_run_notes<'a>(
         _ => None,
     });
     // A deployment stores a service in several steps. Its own warnings are about the result, so these must be too.
-    for service in stored.collect_set().into_iter().filter_map(|id| changed.service(id)) {
+    for service in stored.collect::<BTreeSet<_>>().into_iter().filter_map(|id| changed.service(id)) {
         // A rebalance changes the service too, but not its settings.
         if base.service(&service.id).is_none_or(|before| before.spec != service.spec) {
             warnings.extend(settings_warnings(changed, service));

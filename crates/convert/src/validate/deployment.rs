@@ -2,7 +2,6 @@
 
 use super::DryRun;
 use crate::rejection::propose_failure;
-use compact::Collect;
 use control::address_demand;
 use control::change::stop::services_of;
 use control::{STACK_RECORD_PREFIX, stack_record};
@@ -183,7 +182,7 @@ impl DryRun<'_> {
             version,
             replaces: if is_repeat { version } else { request.replaces },
             recorded: (!is_repeat).then_some(&request.versions),
-            services: services.collect_map(),
+            services: services.collect(),
             policy: request.policy,
             restores: request.restores,
             timeout: request.timeout.to_std().unwrap_or_default(),

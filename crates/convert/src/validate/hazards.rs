@@ -5,7 +5,6 @@ mod jobs;
 
 use super::AppliedChanges;
 use crate::rollout::removed_routes;
-use compact::Collect;
 use control::backup_settings::schedule_of;
 use control::change::stack_copy::is_in_stack;
 use control::change::stop::services_of;
@@ -13,7 +12,7 @@ use control::routing;
 use docker_api::{DeploymentRequest, Hazard};
 use model::{PortConfig, STACK_LABEL, Service};
 use routes::{HeldRoute, RouteTable};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use store::{Check, Draft, Kind, Snapshot, Transaction};
 
@@ -53,7 +52,7 @@ impl AppliedChanges {
                 );
             }
         }
-        let accepted = accepted.iter().map(Hazard::key).collect_set();
+        let accepted = accepted.iter().map(Hazard::key).collect::<BTreeSet<_>>();
         found.retain(|hazard| !accepted.contains(&hazard.key()));
         self.hazards = found;
     }
@@ -142,13 +141,14 @@ fn removed_services(before: &Snapshot, after: &Snapshot, stack: &str) -> Vec<Haz
 }
 
 fn lost_routes(before: &Snapshot, after: &Snapshot, stack: &str) -> Vec<Hazard> {
-    let removed = removed_routes(before, after, stack).into_iter().collect_set();
+    let removed = removed_routes(before, after, stack).into_iter().collect::<BTreeSet<_>>();
     let Some(cluster) = before.cluster().filter(|_| !removed.is_empty()) else { return Vec::new() };
     let mut lost = Vec::new();
     for old in services_of(before, stack) {
         let native = old.spec.routes.iter().map(|route| format!("{}{}", route.host, route.path));
         let hosts = routing::hosts(&old.spec, &cluster.spec.policy.routes);
-        for route in native.chain(hosts.iter().map(ToString::to_string)).collect_set().intersection(&removed) {
+        for route in native.chain(hosts.iter().map(ToString::to_string)).collect::<BTreeSet<_>>().intersection(&removed)
+        {
             let message = format!("remove route {route} of service {}", old.spec.name);
             lost.push(hazard(Hazard::REMOVED_ROUTE, old, route, message));
         }

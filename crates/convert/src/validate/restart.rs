@@ -3,10 +3,10 @@
 use super::DryRun;
 use crate::lookup;
 use crate::rejection::ChangeError;
-use compact::Collect;
 use control::change::{Rejection, service, stop};
 use docker_api::{Failure, GoDuration, RestartRequest};
 use model::{STACK_LABEL, Service};
+use std::collections::BTreeSet;
 use store::{Snapshot, Transaction};
 
 /// Returns the reason why a service cannot restart now.
@@ -23,9 +23,9 @@ fn obstacle(state: &Snapshot, service: &Service) -> Option<String> {
 
 impl DryRun<'_> {
     pub(super) fn restart(&mut self, request: &RestartRequest) {
-        let (state, mut names) = (self.store.snapshot(), request.services.iter().cloned().collect_set());
+        let (state, mut names) = (self.store.snapshot(), request.services.iter().cloned().collect::<BTreeSet<_>>());
         let named = request.services.iter().filter_map(|name| lookup::service_exact(&state, name));
-        for stack in named.filter_map(|own| own.spec.labels.get(STACK_LABEL)).collect_set() {
+        for stack in named.filter_map(|own| own.spec.labels.get(STACK_LABEL)).collect::<BTreeSet<_>>() {
             let follows = |other: &&Service| {
                 let mut after = other.progress.start_rules.iter().flat_map(|rules| &rules.restarts_with);
                 !other.is_stopped()

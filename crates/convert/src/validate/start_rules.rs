@@ -1,16 +1,22 @@
 //! Stores the rules of a deployment for starting its services.
 
 use super::DryRun;
-use compact::Collect;
 use control::change::stop::services_of;
 use docker_api::DeploymentRequest;
 use model::{Service, StartRules};
+use std::collections::BTreeSet;
 use store::Transaction;
 
 /// Converts the rules for a service. Names other than those of its dependencies are dropped.
 fn start_rules(service: &Service, sent: &docker_api::StartRules) -> StartRules {
     let among = |names: &[String]| {
-        service.spec.after.keys().filter(|own| names.iter().any(|name| name == own.as_str())).cloned().collect_set()
+        service
+            .spec
+            .after
+            .keys()
+            .filter(|own| names.iter().any(|name| name == own.as_str()))
+            .cloned()
+            .collect::<BTreeSet<_>>()
     };
     StartRules {
         started: among(&sent.started),

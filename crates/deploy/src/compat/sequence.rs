@@ -11,7 +11,6 @@ use crate::grant::user_name;
 use crate::record::DeploymentRecord;
 use crate::references;
 use crate::update::ServiceUpdate;
-use compact::Collect;
 use docker_api::client::decode;
 use docker_api::{NetworkCreate, SecretOrConfig, SecretOrConfigSpec, Service, ServiceCreateResponse, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,7 +95,8 @@ impl Sequence<'_> {
             create_secret_or_config(ctx, kind, file).await?;
             self.created.push((kind, file.name.clone()));
         }
-        let mut specs = set.changed_services().into_iter().map(|(name, spec)| (name, spec.clone())).collect_map();
+        let mut specs =
+            set.changed_services().into_iter().map(|(name, spec)| (name, spec.clone())).collect::<BTreeMap<_, _>>();
         for spec in specs.values_mut() {
             if remove_references(&mut spec.task_template.clone(), &set.new_objects) {
                 references::resolve_ids(ctx, spec).await?;

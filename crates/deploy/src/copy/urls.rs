@@ -3,7 +3,6 @@
 use super::hosts::hosts_of;
 use crate::context::Context;
 use crate::error::CommandError;
-use compact::Sort;
 use docker_api::{RouteSummary, ServiceSpec, Swarm};
 use labels::ACME_SERVER;
 use stack::StackService;
@@ -21,7 +20,7 @@ pub async fn copy_urls(ctx: &dyn Context, services: &[StackService]) -> Result<V
         return Ok(Vec::new());
     }
     // The main host is the shortest.
-    hosts.sort_compact_by_key(|(host, has_tls)| (host.len(), host.clone(), !*has_tls));
+    hosts.sort_by_key(|(host, has_tls)| (host.len(), host.clone(), !*has_tls));
     hosts.dedup_by(|later, earlier| later.0 == earlier.0);
     let routes: Vec<RouteSummary> = ctx.client().get("/swarmlite/routes", &[]).await?;
     let swarm: Swarm = ctx.client().get("/swarm", &[]).await?;

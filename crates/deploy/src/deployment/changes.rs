@@ -9,11 +9,11 @@ use crate::error::CommandError;
 use crate::grant::user_name;
 use crate::record::DeploymentRecord;
 use crate::validate;
-use compact::Collect;
 use convert::validate::fits_in_request;
 use docker_api::{DeploymentRequest, DryRunReport, ExplicitOptions, Secret, ServiceSpec, StackChanges, UpdateConfig};
 use labels::RELATIVE_MOUNT;
 use stack::Stack;
+use std::collections::BTreeSet;
 
 pub(super) fn explicit_options(spec: &ServiceSpec) -> ExplicitOptions {
     let has_order = |config: &Option<UpdateConfig>| config.as_ref().is_some_and(|config| !config.order.is_empty());
@@ -46,11 +46,9 @@ impl<'a> Deployment<'a> {
             order: steps.order.clone(),
             new_objects: new_objects(&steps.new_networks, &steps.files),
             existing: self.existing.clone(),
-            existing_files: files.collect_map(),
-            auth: services().map(|(name, service)| (name, service.auth.clone())).collect_map(),
-            image_warnings: services()
-                .filter_map(|(name, service)| Some((name, service.warning.clone()?)))
-                .collect_map(),
+            existing_files: files.collect(),
+            auth: services().map(|(name, service)| (name, service.auth.clone())).collect(),
+            image_warnings: services().filter_map(|(name, service)| Some((name, service.warning.clone()?))).collect(),
             version: self.new_version(steps.deployed.clone()),
             is_first: steps.is_first,
         };
@@ -144,12 +142,8 @@ impl<'a> Deployment<'a> {
                         ExplicitOptions { ingress_ports: s.ingress_ports.clone(), ..explicit_options(&s.spec) },
                     )
                 })
-                .collect_map(),
-            start_rules: stack
-                .services
-                .iter()
-                .filter_map(|s| Some((s.spec.name.clone(), s.start_rules()?)))
-                .collect_map(),
+                .collect(),
+            start_rules: stack.services.iter().filter_map(|s| Some((s.spec.name.clone(), s.start_rules()?))).collect(),
         });
         if fits_in_request(&changes) {
             return Ok(Some(changes));
@@ -177,7 +171,7 @@ impl<'a> Deployment<'a> {
                 secret.name
             )
         }));
-        let changed = set.changes.services.iter().map(|spec| &spec.name).collect_set();
+        let changed = set.changes.services.iter().map(|spec| &spec.name).collect::<BTreeSet<_>>();
         for service in &stack.services {
             let first = service.depends_on.keys().find(|name| changed.contains(name));
             notes.extend(first.map(|first| format!("service {} waits for its dependency {first}", service.spec.name)));

@@ -9,14 +9,13 @@ use super::{Deployment, ResolveImage};
 use crate::error::CommandError;
 use crate::lookup::Capability;
 use crate::{grant, resolve};
-use compact::Collect;
 use docker_api::client::filters_query;
 use docker_api::{ImageLookup, ResolvedImage, Secret, Service, ServiceSpec};
 use logins::{is_login, registry_of};
 use model::{ImageReference, familiar_name};
 use serde_json::Value;
 use stack::{IMAGE_LABEL, PullPolicy, Stack, StackService};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long the manager's engine may take to describe an image, or to tell whether it was rebuilt.
@@ -52,16 +51,17 @@ impl Deployment<'_> {
     /// Looks up the stack's images, and fails if the services cannot all get the release.
     pub(super) async fn look_up_images(&mut self, stack: &Stack) -> Result<(), CommandError> {
         let specs = || stack.services.iter().map(|service| &service.spec);
-        for name in specs().map(|spec| tag_of(image_of(spec))).collect_set() {
+        for name in specs().map(|spec| tag_of(image_of(spec))).collect::<BTreeSet<_>>() {
             if let Some(images) = self.images.filter(|_| self.options.sends_logins == Some(true)) {
                 self.known.logins.insert(name.clone(), images.registry_auth(&name).await?);
             }
         }
-        let built = stack.services.iter().filter(|s| s.build.is_some()).map(|s| image_of(&s.spec)).collect_set();
+        let built =
+            stack.services.iter().filter(|s| s.build.is_some()).map(|s| image_of(&s.spec)).collect::<BTreeSet<_>>();
         let pushed = self.apply_pull_policies(stack).await?;
         self.keep_unbuilt_images(stack).await?;
         let pulled = stack.services.iter().filter(|service| !built.contains(image_of(&service.spec)));
-        let mut names = pulled.filter_map(|service| self.name_to_look_up(service)).collect_set();
+        let mut names = pulled.filter_map(|service| self.name_to_look_up(service)).collect::<BTreeSet<_>>();
         names.retain(|name| !self.known.found.contains_key(name));
         let with_login = |name: String| ImageLookup {
             auth: Secret(self.known.logins.get(&tag_of(&name)).cloned().unwrap_or_default()),
@@ -81,11 +81,11 @@ impl Deployment<'_> {
             .iter()
             .flat_map(|own| &own.build)
             .flat_map(|own| own.service_contexts.values().cloned())
-            .collect_set();
+            .collect::<BTreeSet<_>>();
         let is_candidate =
             |own: &StackService| own.is_published && own.build.is_some() && !bases.contains(&own.spec.name);
         let name_of = |own: &StackService| familiar_name(image_of(&own.spec));
-        let mut names = stack.services.iter().filter(|own| is_candidate(own)).map(name_of).collect_set();
+        let mut names = stack.services.iter().filter(|own| is_candidate(own)).map(name_of).collect::<BTreeSet<_>>();
         if !self.options.prefers_published || names.is_empty() {
             return Ok(());
         }
@@ -202,7 +202,7 @@ impl Deployment<'_> {
         }
         let deployed = || all().filter_map(|image| Some((image, self.pinned(&image.name)?.1)));
         let moved = deployed().filter(|(image, digest)| !image.digest.is_empty() && image.digest != *digest);
-        let moved = moved.map(|(image, _)| registry_of(&image.name)).collect_set();
+        let moved = moved.map(|(image, _)| registry_of(&image.name)).collect::<BTreeSet<_>>();
         let is_fatal =
             |image: &ResolvedImage| self.options.policy.requires_digests || moved.contains(&registry_of(&image.name));
         let Some((image, _)) = deployed().find(|(image, _)| image.digest.is_empty() && is_fatal(image)) else {

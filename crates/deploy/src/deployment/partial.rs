@@ -11,7 +11,6 @@ use crate::grant::user_name;
 use crate::plan;
 use crate::session::StackSession;
 use crate::version::names;
-use compact::Collect;
 use docker_api::client::ClientError;
 use docker_api::{
     CommitResponse, DeploymentRequest, DryRunReport, SecretOrConfig, SecretOrConfigSpec, Service, ServiceSpec,
@@ -19,7 +18,7 @@ use docker_api::{
 };
 use model::DependencyKind;
 use stack::STACK_LABEL;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The change that a new version records.
 #[derive(Clone, Copy)]
@@ -126,7 +125,8 @@ async fn only_stack(ctx: &dyn Context, object: &SecretOrConfig) -> Result<Option
                 || container.configs.iter().any(|own| own.config_id == object.id)
         })
     };
-    let mut stacks = services.iter().filter(is_user).map(|service| service.spec.labels.get(STACK_LABEL)).collect_set();
+    let mut stacks =
+        services.iter().filter(is_user).map(|service| service.spec.labels.get(STACK_LABEL)).collect::<BTreeSet<_>>();
     Ok(stacks.pop_first().flatten().filter(|_| stacks.is_empty()).cloned())
 }
 
@@ -144,7 +144,7 @@ async fn new_version(
     let mut record = DeploymentRecord::read(session, stack).await?.unwrap_or_default();
     let Some(mut running) = record.effective().next().cloned() else { return Ok(None) };
     let existing: BTreeMap<String, Service> =
-        session.lookup().services(stack).await?.into_iter().map(|s| (s.spec.name.clone(), s)).collect_map();
+        session.lookup().services(stack).await?.into_iter().map(|s| (s.spec.name.clone(), s)).collect();
     let live = LiveStack::read(session, &existing).await?;
     // A deployment keeps the services of other profiles, but its version does not list them.
     let changed = match cause {
@@ -189,7 +189,7 @@ async fn new_version(
         policy,
         is_partial: true,
         timeout,
-        services: as_in_file.map(|spec| (spec.name.clone(), explicit_options(spec))).collect_map(),
+        services: as_in_file.map(|spec| (spec.name.clone(), explicit_options(spec))).collect(),
         ..DeploymentRequest::default()
     }))
 }

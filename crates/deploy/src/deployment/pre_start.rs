@@ -2,7 +2,6 @@
 
 use super::{Deployment, ResolvedService};
 use crate::compare::is_equivalent;
-use compact::Collect;
 use docker_api::ServiceSpec;
 use stack::pre_start_owner;
 use std::collections::BTreeSet;
@@ -26,9 +25,11 @@ impl Deployment<'_> {
         };
         let group = |spec: &ServiceSpec| pre_start_owner(spec).unwrap_or(&spec.name).clone();
         let specs = || resolved.iter().map(|service| &service.spec);
-        let owners = specs().filter_map(pre_start_owner).collect_set();
-        let changed =
-            specs().filter(|spec| owners.contains(&group(spec)) && !keeps_tasks(spec)).map(group).collect_set();
+        let owners = specs().filter_map(pre_start_owner).collect::<BTreeSet<_>>();
+        let changed = specs()
+            .filter(|spec| owners.contains(&group(spec)) && !keeps_tasks(spec))
+            .map(group)
+            .collect::<BTreeSet<_>>();
         for ResolvedService { spec, .. } in resolved {
             if changed.contains(&group(spec)) && keeps_tasks(spec) {
                 spec.task_template.force_update = spec.task_template.force_update.saturating_add(1);

@@ -6,10 +6,10 @@ use crate::error::CommandError;
 use crate::grant::hidden_object_advice;
 use crate::lookup::Capability;
 use crate::{secrets, validate};
-use compact::Collect;
 use convert::validate::{fits_in_request, offline};
 use docker_api::{Data, SecretOrConfigSpec, StackChanges, ValidationError};
 use stack::Stack;
+use std::collections::BTreeSet;
 
 /// A network, secret or config that the services cannot use.
 struct Unusable {
@@ -32,7 +32,7 @@ fn remove_unusable(stack: &mut Stack, stack_name: &str, unusable: &[Unusable]) {
     let broken =
         files.map(|(kind, file)| (kind, file.name.clone())).filter(|(kind, name)| has_problem(stack, kind, name));
     let all: Vec<_> = broken.chain(unusable.iter().map(|object| (object.kind, object.name.clone()))).collect();
-    let all: NewObjects<'_> = all.iter().map(|(kind, name)| (*kind, name.as_str())).collect_set();
+    let all: NewObjects<'_> = all.iter().map(|(kind, name)| (*kind, name.as_str())).collect();
     stack.networks.retain(|network| !all.contains(&("network", &network.name)));
     stack.secrets.retain(|secret| !all.contains(&("secret", &secret.name)));
     stack.configs.retain(|config| !all.contains(&("config", &config.name)));
@@ -143,10 +143,10 @@ impl Deployment<'_> {
             found.push(Unusable { kind: "network", name, reason: reason.to_string() });
         }
         let containers = || stack.services.iter().flat_map(|service| &service.spec.task_template.container_spec);
-        let secrets = containers().flat_map(|c| &c.secrets).map(|secret| &secret.secret_name).collect_set();
-        let configs = containers().flat_map(|c| &c.configs).map(|config| &config.config_name).collect_set();
+        let secrets = containers().flat_map(|c| &c.secrets).map(|secret| &secret.secret_name).collect::<BTreeSet<_>>();
+        let configs = containers().flat_map(|c| &c.configs).map(|config| &config.config_name).collect::<BTreeSet<_>>();
         for (kind, used, own) in [("secret", secrets, &stack.secrets), ("config", configs, &stack.configs)] {
-            for name in &used - &own.iter().map(|object| &object.name).collect_set() {
+            for name in &used - &own.iter().map(|object| &object.name).collect::<BTreeSet<_>>() {
                 if self.ctx.lookup().secret_or_config(kind, name).await?.is_none() {
                     let advice = hidden_object_advice(self.ctx, kind, name).await;
                     let advice = advice.unwrap_or_else(|| format!("create it with `swarmlite {kind} create`"));

@@ -4,9 +4,9 @@ use super::Deployment;
 use crate::error::CommandError;
 use crate::lookup::Capability;
 use crate::volume_order::volumes;
-use compact::Collect;
 use docker_api::ServiceSpec;
 use stack::Stack;
+use std::collections::BTreeMap;
 
 /// Returns the path and the name of each writable volume.
 fn written_volumes(spec: &ServiceSpec) -> impl Iterator<Item = (&String, &String)> {
@@ -26,8 +26,10 @@ impl Deployment<'_> {
         let specs = || stack.services.iter().map(|service| &service.spec);
         let added =
             || specs().filter(|spec| !self.existing.contains_key(&spec.name) && stack::pre_start_owner(spec).is_none());
-        let writers = added().flat_map(|new| written_volumes(new).map(|volume| (volume, &new.name))).collect_map();
-        let routes = added().filter_map(|new| Some((new.labels.get(labels::ROUTE)?, &new.name))).collect_map();
+        let writers =
+            added().flat_map(|new| written_volumes(new).map(|volume| (volume, &new.name))).collect::<BTreeMap<_, _>>();
+        let routes =
+            added().filter_map(|new| Some((new.labels.get(labels::ROUTE)?, &new.name))).collect::<BTreeMap<_, _>>();
         self.retired.clear();
         for old in left.iter().filter_map(|name| self.existing.get(name)).map(|old| &old.spec) {
             let (name, is_removed) = (&old.name, self.to_remove.contains(&old.name));

@@ -6,7 +6,6 @@ use crate::context::Context;
 use crate::error::CommandError;
 use crate::plan;
 use crate::session::StackSession;
-use compact::Collect;
 use docker_api::client::decode;
 use docker_api::{CommitResponse, ConfigReference, RestartRequest, SecretOrConfigSpec, ServiceSpec, StackChanges};
 use labels::RELATIVE_MOUNT;
@@ -35,7 +34,7 @@ fn configs_of(spec: &ServiceSpec) -> impl Iterator<Item = &ConfigReference> {
 /// the source of each config. Returns whether the spec has changed.
 fn take_files(spec: &mut ServiceSpec, defined: &ServiceSpec, sources: &BTreeMap<&String, &String>) -> bool {
     let place = |own: &ConfigReference| Some((*sources.get(&own.config_name)?, own.file.as_ref()?.name.clone()));
-    let current = configs_of(defined).filter_map(|own| Some((place(own)?, own))).collect_map();
+    let current = configs_of(defined).filter_map(|own| Some((place(own)?, own))).collect::<BTreeMap<_, _>>();
     let mut has_changed = false;
     for old in spec.task_template.container_spec.iter_mut().flat_map(|container| &mut container.configs) {
         if let Some(new) = place(old).and_then(|at| current.get(&at)).filter(|new| new.config_name != old.config_name) {
@@ -123,8 +122,9 @@ async fn add_files(
 
     let stored = lookup.configs(name).await?;
     let all = stored.iter().map(|config| &config.spec).chain(&stack.configs);
-    let sources = all.filter_map(|config| Some((&config.name, config.labels.get(RELATIVE_MOUNT)?))).collect_map();
-    let defined = stack.services.iter().map(|service| (&service.spec.name, &service.spec)).collect_map();
+    let sources =
+        all.filter_map(|config| Some((&config.name, config.labels.get(RELATIVE_MOUNT)?))).collect::<BTreeMap<_, _>>();
+    let defined = stack.services.iter().map(|service| (&service.spec.name, &service.spec)).collect::<BTreeMap<_, _>>();
     let update = |spec: &mut ServiceSpec| defined.get(&spec.name).is_some_and(|own| take_files(spec, own, &sources));
     let mut edited = BTreeSet::new();
     for service in lookup.services(name).await? {
@@ -148,5 +148,7 @@ async fn add_files(
     if amended.count() > 0 {
         changes.configs.extend(record.to_config(session, name).map(|(config, _)| config));
     }
-    Ok(Vec::from_iter(edited.iter().filter_map(|config| sources.get(config)).map(|&path| path.clone()).collect_set()))
+    Ok(Vec::from_iter(
+        edited.iter().filter_map(|config| sources.get(config)).map(|&path| path.clone()).collect::<BTreeSet<_>>(),
+    ))
 }

@@ -9,12 +9,11 @@ use crate::grant::hidden_object_advice;
 use crate::record::{RecordedVersion, VersionKind};
 use crate::session::StackSession;
 use crate::version::{NewVersion, names};
-use compact::Collect;
 use docker_api::client::{ClientError, escape};
 use docker_api::{Hazard, Network};
 use futures::future::LocalBoxFuture;
 use stack::Stack;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Redeploys a recorded version. The default is the previous one, or with safe defaults the previous good one.
 ///
@@ -53,7 +52,7 @@ pub fn rollback<'a>(
 /// count: it may have been running all along, because a deployment without `--prune` keeps those that its file lacks.
 fn added_later(versions: &[RecordedVersion]) -> BTreeSet<String> {
     let steps = versions.windows(2).filter(|pair| pair[0].stamp.kind != VersionKind::Found);
-    steps.flat_map(|pair| &names(&pair[0].specs.services) - &names(&pair[1].specs.services)).collect_set()
+    steps.flat_map(|pair| &names(&pair[0].specs.services) - &names(&pair[1].specs.services)).collect()
 }
 
 /// Returns the index of the version `number`.
@@ -75,8 +74,13 @@ async fn default_target(
     // `stack rollback` undoes the last deployment, which the leader may have done already.
     let previous = record.effective().find(|version| version.stamp.number < record.versions[0].stamp.number);
     let target = if options.policy.returns_to_good_version {
-        let services =
-            session.lookup().services(stack).await?.into_iter().map(|s| (s.spec.name.clone(), s)).collect_map();
+        let services = session
+            .lookup()
+            .services(stack)
+            .await?
+            .into_iter()
+            .map(|s| (s.spec.name.clone(), s))
+            .collect::<BTreeMap<_, _>>();
         if services.is_empty() && record.versions.is_empty() {
             return Err(CommandError::text(format!("stack {stack} is not deployed: see `swarmlite stack ls`")));
         }
@@ -101,7 +105,7 @@ async fn default_target(
 /// Fails if a version uses a secret, config or external network that no longer exists. The record cannot restore those.
 async fn check_references(ctx: &dyn Context, stack: &str, version: &RecordedVersion) -> Result<(), CommandError> {
     let own = version.specs.networks.iter().map(|network| network.name.as_str());
-    let available: BTreeSet<&str> = own.chain(PREDEFINED_NETWORKS).collect_set();
+    let available: BTreeSet<&str> = own.chain(PREDEFINED_NETWORKS).collect();
     let mut used: BTreeSet<(&str, &str)> = BTreeSet::new();
     for task in version.specs.services.iter().map(|spec| &spec.task_template) {
         let networks = task.networks.iter().map(|network| network.target.as_str());
@@ -174,7 +178,7 @@ impl Deployment<'_> {
             .into_iter()
             .filter(|own| own.kind == Hazard::DOWNGRADED_DATABASE)
             .map(|own| own.object)
-            .collect_set();
+            .collect::<BTreeSet<_>>();
         if kept.is_empty() {
             return Ok(());
         }

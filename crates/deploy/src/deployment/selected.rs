@@ -5,8 +5,8 @@ use crate::context::Context as _;
 use crate::error::CommandError;
 use crate::record::{DeployedSpecs, DeploymentRecord};
 use crate::selection;
-use compact::{Collect, Sort};
 use stack::Stack;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Deployment<'_> {
     /// With `--no-deps`, a service must not wait for a dependency that nothing is going to start.
@@ -15,7 +15,8 @@ impl Deployment<'_> {
             return Ok(());
         }
         let services = self.session.lookup().services(self.stack).await?;
-        let running = services.iter().filter(|own| !own.is_stopped).map(|own| own.spec.name.as_str()).collect_set();
+        let running =
+            services.iter().filter(|own| !own.is_stopped).map(|own| own.spec.name.as_str()).collect::<BTreeSet<_>>();
         selection::drop_dependencies(stack, |name| self.options.unselected.contains(name) && !running.contains(name));
         Ok(())
     }
@@ -27,7 +28,7 @@ impl Deployment<'_> {
         let is_kept = |name: &String| self.options.unselected.contains(name) && self.existing.contains_key(name);
         deployed.services.extend(recorded.iter().filter(|spec| is_kept(&spec.name)).cloned());
         // In the same order, an unchanged stack repeats its version.
-        let places = recorded.iter().enumerate().map(|(at, spec)| (&spec.name, at)).collect_map();
-        deployed.services.sort_compact_by_key(|spec| places.get(&spec.name).copied().unwrap_or(usize::MAX));
+        let places = recorded.iter().enumerate().map(|(at, spec)| (&spec.name, at)).collect::<BTreeMap<_, _>>();
+        deployed.services.sort_by_key(|spec| places.get(&spec.name).copied().unwrap_or(usize::MAX));
     }
 }

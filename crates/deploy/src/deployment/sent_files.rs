@@ -4,9 +4,9 @@
 use super::{DeploySteps, Deployment, DeploymentRecord};
 use crate::context::Context;
 use crate::error::CommandError;
-use compact::Collect;
 use docker_api::{SecretOrConfig, Service};
 use labels::RELATIVE_MOUNT;
+use std::collections::BTreeSet;
 
 impl Deployment<'_> {
     /// Returns the existing configs of relative mounts, if the deployment adds another one.
@@ -32,7 +32,7 @@ impl Deployment<'_> {
         let current = services.iter().flat_map(|service| service.previous_spec.iter().chain([&service.spec]));
         let references =
             recorded.chain(current).flat_map(|spec| &spec.task_template.container_spec).flat_map(|c| &c.configs);
-        let used = references.map(|reference| &reference.config_name).collect_set();
+        let used = references.map(|reference| &reference.config_name).collect::<BTreeSet<_>>();
         for config in configs.iter().filter(|config| !used.contains(&config.spec.name)) {
             self.ctx.client().delete(&format!("/configs/{}", config.id), &[]).await?;
         }

@@ -307,7 +307,7 @@ impl Rewriter<'_> {
                 return Ok(source.earlier.config.clone());
             }
             let file = content.root().cloned().unwrap_or_else(|| untracked_file(source, self.facts));
-            content.entries = compact::map([(FILE_SUBPATH.into(), file)]);
+            content.entries = BTreeMap::from([(FILE_SUBPATH.into(), file)]);
         } else if source.is_local_file == Some(true) {
             content = Content::default();
         }

@@ -8,7 +8,6 @@ use crate::copy::{CopyFlags, find_copy};
 use crate::error::CommandError;
 use crate::grant::is_limited;
 use crate::lookup::{Capability, find_host_paths, in_stack};
-use compact::Collect;
 use docker_api::client::{ClientError, escape};
 use docker_api::{HostPaths, ProjectContainer, Service, SwarmVolume};
 use model::compose_service_name;
@@ -45,7 +44,7 @@ pub(super) async fn facts(
     }
     facts.configs = configs.into_iter().map(|config| config.spec).collect();
     let mounts = facts.copy.iter().flat_map(|original| &original.running).chain(&facts.running).flat_map(mounts_of);
-    facts.volumes = mounts.filter_map(|mount| path_of(mount).cloned().zip(mount.volume_options.clone())).collect_map();
+    facts.volumes = mounts.filter_map(|mount| path_of(mount).cloned().zip(mount.volume_options.clone())).collect();
     Ok(facts)
 }
 
@@ -145,7 +144,7 @@ fn places(stack: &str, source: &Source, containers: &[ProjectContainer]) -> Vec<
         }
     }
     let bound = source.earlier.binds.iter().filter(|path| source.matches(path) || places.contains(*path));
-    let known = [bound.cloned().collect_set(), places].into_iter().find(|paths| !paths.is_empty());
+    let known = [bound.cloned().collect::<BTreeSet<_>>(), places].into_iter().find(|paths| !paths.is_empty());
     known.map_or_else(|| vec![source.absolute.clone()], Vec::from_iter)
 }
 

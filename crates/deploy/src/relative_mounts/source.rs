@@ -113,7 +113,7 @@ fn service_key<'s>(stack: &str, spec: &'s ServiceSpec) -> &'s str {
 }
 
 fn is_credential(path: &Path, file: &Entry) -> bool {
-    let one = Content { entries: compact::map([(path.to_owned(), file.clone())]) };
+    let one = Content { entries: BTreeMap::from([(path.to_owned(), file.clone())]) };
     one.has_credentials() || one.has_wireguard_key() || is_key_file(path)
 }
 
@@ -183,7 +183,7 @@ impl Facts {
     }
 
     pub(super) fn labels(&self, path: &str) -> BTreeMap<String, String> {
-        compact::map([(STACK_LABEL.to_owned(), self.stack.clone()), (RELATIVE_MOUNT.to_owned(), path.to_owned())])
+        BTreeMap::from([(STACK_LABEL.to_owned(), self.stack.clone()), (RELATIVE_MOUNT.to_owned(), path.to_owned())])
     }
 
     /// Returns the nodes that have a path.
@@ -294,7 +294,7 @@ impl Source {
             let words = Vec::from_iter(name.split('.').filter(|word| !TEMPLATE_WORDS.contains(word)));
             let path = template.with_file_name(words.join("."));
             if let Some(file) = all.entries.get(&path).filter(|_| !tracked.entries.contains_key(&path)) {
-                let one = Content { entries: compact::map([(path.clone(), file.clone())]) };
+                let one = Content { entries: BTreeMap::from([(path.clone(), file.clone())]) };
                 if one.has_files() && !one.has_credentials() && !guess::names_data(&path) {
                     filled.entries.extend(one.entries);
                 }

@@ -2,11 +2,10 @@
 
 use super::condition::{AlertKind, Condition};
 use crate::protection::{data_mounts, omissions};
-use compact::Collect;
 use control::backup_settings::SwarmBackup;
 use features::backup_scope::{host_paths, status_of};
 use model::{Node, STACK_LABEL, Service, Timestamp, VolumeName};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::Snapshot;
 
@@ -64,7 +63,8 @@ pub(super) fn restore_advice(snapshot: &Snapshot, node: &Node, now: Timestamp) -
                 .is_some_and(|copy| copy.node == node.id)
         };
         let mounts = services.iter().flat_map(|own| own.local_mounts(1).map(move |mount| (own, mount.name)));
-        let volumes = mounts.filter(|(service, name)| is_there(service, name)).map(|(_, name)| name).collect_set();
+        let volumes =
+            mounts.filter(|(service, name)| is_there(service, name)).map(|(_, name)| name).collect::<BTreeSet<_>>();
         let paths = host_paths(snapshot, services.iter().copied()).into_iter().filter(|(_, on)| *on == node.id);
         let names = volumes.into_iter().chain(paths.map(|(name, _)| name));
         let time = names.filter_map(|name| Some(status_of(snapshot, &name)?.last_success.as_ref()?.time)).min()?;

@@ -2,7 +2,6 @@
 
 use super::condition::{AlertKind, Condition};
 use crate::route_dns;
-use compact::Collect;
 use model::Timestamp;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use store::Snapshot;
 /// or also needs the user.
 pub(super) fn conditions(snapshot: &Snapshot, delay: Duration, now: Timestamp) -> Vec<Condition> {
     let mut problems = route_dns::status(snapshot, now).map(|status| status.problems).unwrap_or_default();
-    let critical: BTreeSet<String> = problems.iter().filter(|p| p.is_critical).map(|p| p.subject.clone()).collect_set();
+    let critical: BTreeSet<String> = problems.iter().filter(|p| p.is_critical).map(|p| p.subject.clone()).collect();
     problems.dedup_by(|later, first| later.subject == first.subject);
     let conditions = problems.into_iter().map(|problem| Condition {
         is_critical: critical.contains(&problem.subject),

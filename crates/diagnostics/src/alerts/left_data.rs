@@ -2,9 +2,9 @@
 //! the rule for named volumes.
 
 use super::condition::{AlertKind, Condition};
-use compact::Collect;
 use control::plural::pluralize;
 use model::{DataSource, OnNodeLoss, Service};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use store::Snapshot;
 
@@ -15,7 +15,7 @@ pub(super) fn condition(snapshot: &Snapshot, service: &Service) -> Option<Condit
     }
     let wanted = || snapshot.tasks_of_service(&service.id).filter(|task| task.should_run());
     let all = wanted().flat_map(|task| &task.data().left_behind);
-    let all = all.filter(|left| !matches!(left.source, DataSource::Volume(_))).collect_set();
+    let all = all.filter(|left| !matches!(left.source, DataSource::Volume(_))).collect::<BTreeSet<_>>();
     let (first, name) = (all.first()?, service.spec.name.as_str());
     let host = if first.hostname.is_empty() { first.node.as_str() } else { &first.hostname };
     let others = match all.len() - 1 {

@@ -2,7 +2,6 @@
 
 use super::condition::{AlertKind, Condition};
 use super::{routes, rules};
-use compact::Sort;
 use control::RaftGroup;
 use control::autoscale::saturated_services;
 use control::certificate_use::ParseCertificate;
@@ -46,9 +45,9 @@ pub fn problems(snapshot: &Snapshot, inputs: &AlertInputs, delay: Duration, now:
     all.retain(|condition| !is_exempt(snapshot, &condition.key) && !is_off_in_rehearsal(snapshot, &condition.key));
     // If problems share a key, one that is not due yet must not hide one that is.
     let rank = |c: &Condition| (!c.is_due(now), !c.is_critical, c.wait);
-    all.sort_compact_by(|a, b| (&a.key, rank(a)).cmp(&(&b.key, rank(b))));
+    all.sort_by(|a, b| (&a.key, rank(a)).cmp(&(&b.key, rank(b))));
     all.dedup_by(|a, b| a.key == b.key);
-    all.sort_compact_by_key(|condition| !condition.is_critical);
+    all.sort_by_key(|condition| !condition.is_critical);
     all
 }
 

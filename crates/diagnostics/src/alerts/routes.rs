@@ -3,7 +3,6 @@
 use super::condition::{AlertKind, Condition};
 use crate::route_state::{ProbeRecords, RouteEvidence, RouteState};
 use crate::why::RouteHealth;
-use compact::Collect;
 use control::certificate_use::{CertificateScope, HttpsHosts, ParseCertificate, ordered_from};
 use control::inactivity::Inactivity;
 use control::load::{Load, SharedLoad};
@@ -58,7 +57,7 @@ fn blocked(service: &Service, parsed: &ParsedLabels, delay: Duration) -> Option<
     let tcp = parsed.tcp_routes.iter().filter(|route| !route.is_open || !route.is_active).map(|route| &*route.name);
     let known =
         parsed.routes.iter().map(|route| &*route.name).chain(parsed.tcp_routes.iter().map(|route| &*route.name));
-    let known: BTreeSet<&str> = known.collect_set();
+    let known: BTreeSet<&str> = known.collect();
     let ignored =
         parsed.errors.iter().map(|error| &*error.route).filter(|name| !name.is_empty() && !known.contains(name));
     let (route, name) = (http.chain(tcp).chain(ignored).next()?, &service.spec.name);

@@ -42,5 +42,5 @@ pub(super) fn advice<'a>(snapshot: &'a Snapshot, node: &Node, now: Timestamp) ->
         };
         Some((stack, text))
     });
-    compact::Collect::collect_map(advice)
+    advice.collect()
 }

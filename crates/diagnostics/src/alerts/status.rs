@@ -3,7 +3,6 @@
 
 use super::condition::{Condition, OVERFLOW_SUBJECT};
 use super::problems::{AlertInputs, problems};
-use compact::{Collect, Sort};
 use control::alert_settings::AlertSettings;
 use model::{Alert, AlertKey, Timestamp};
 use std::collections::BTreeMap;
@@ -47,7 +46,7 @@ pub enum AlertPhase {
 pub fn list(snapshot: &Snapshot, inputs: &AlertInputs, now: Timestamp) -> (Vec<AlertStatus>, usize) {
     let settings = AlertSettings::of(snapshot);
     let stored = snapshot.cluster().into_iter().flat_map(|cluster| &cluster.alerts.alerts);
-    let mut stored: BTreeMap<AlertKey, &Alert> = stored.map(|alert| (alert.key.clone(), alert)).collect_map();
+    let mut stored: BTreeMap<AlertKey, &Alert> = stored.map(|alert| (alert.key.clone(), alert)).collect();
     let mut all = Vec::new();
     for condition in problems(snapshot, inputs, settings.delay, now) {
         let alert = stored.remove(&condition.key);
@@ -62,7 +61,7 @@ pub fn list(snapshot: &Snapshot, inputs: &AlertInputs, now: Timestamp) -> (Vec<A
         let ended = Condition::new(alert.key.clone(), alert.message.clone(), Duration::ZERO);
         all.push((AlertPhase::Recovering, Condition { is_critical: alert.is_critical, ..ended }, Some(alert)));
     }
-    all.sort_compact_by_key(|(phase, ..)| *phase);
+    all.sort_by_key(|(phase, ..)| *phase);
     let omitted = all.len().saturating_sub(LISTED_MAX);
     let listed = all.into_iter().take(LISTED_MAX).map(|(phase, condition, alert)| AlertStatus {
         phase,

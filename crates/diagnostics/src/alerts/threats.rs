@@ -1,7 +1,6 @@
 //! Selects the problems that threaten some services, and words them for `status`.
 
 use super::condition::{AlertKind, Condition};
-use compact::Collect;
 use control::volume_location::node_name;
 use model::{Role, Service, Timestamp};
 use std::collections::BTreeSet;
@@ -25,9 +24,12 @@ impl<'a> Dependencies<'a> {
         services: &[&'a Service],
         subjects: impl Iterator<Item = &'a str>,
     ) -> Dependencies<'a> {
-        let subjects = subjects.chain(services.iter().map(|service| service.spec.name.as_str())).collect_set();
-        let stacks =
-            services.iter().filter_map(|own| Some(own.spec.labels.get(model::STACK_LABEL)?.as_str())).collect_set();
+        let subjects =
+            subjects.chain(services.iter().map(|service| service.spec.name.as_str())).collect::<BTreeSet<_>>();
+        let stacks = services
+            .iter()
+            .filter_map(|own| Some(own.spec.labels.get(model::STACK_LABEL)?.as_str()))
+            .collect::<BTreeSet<_>>();
         let has_routes = services.iter().any(|s| !s.spec.routes.is_empty() || s.spec.has_traefik_routes);
         let is_proxy = |node: &model::Node| snapshot.cluster().is_some_and(|c| c.spec.policy.is_route_node(node));
         let shared = snapshot.nodes().filter(|node| node.spec.role == Role::Manager || has_routes && is_proxy(node));
@@ -36,7 +38,7 @@ impl<'a> Dependencies<'a> {
         let copies = snapshot.volumes().flat_map(|volume| &volume.copies);
         let with_data = copies.filter(|copy| copy.services.iter().any(|name| subjects.contains(name.as_str())));
         let ids = shared.map(|node| &node.id).chain(with_tasks).chain(with_data.map(|copy| &copy.node));
-        let nodes = ids.map(|id| node_name(snapshot, id)).collect_set();
+        let nodes = ids.map(|id| node_name(snapshot, id)).collect::<BTreeSet<_>>();
         Dependencies { subjects, stacks, nodes, has_routes }
     }
 

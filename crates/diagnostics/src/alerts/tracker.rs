@@ -10,7 +10,6 @@
 
 use super::condition::{AlertKind, Condition, OVERFLOW_SUBJECT, one_line};
 use super::problems::{AlertInputs, problems};
-use compact::{Collect, Sort};
 use control::alert_settings::{AlertSettings, Webhook};
 use model::{Alert, AlertKey, AlertState, DeliveryFailure, Timestamp};
 use seams::Backoff;
@@ -128,8 +127,7 @@ impl AlertTracker {
             return Some(AlertState::default()).filter(|empty| empty != before);
         }
         let unmuted = before.alerts.iter().filter(|alert| !settings.mutes(&alert.key));
-        let mut alerts: BTreeMap<AlertKey, Alert> =
-            unmuted.map(|alert| (alert.key.clone(), alert.clone())).collect_map();
+        let mut alerts: BTreeMap<AlertKey, Alert> = unmuted.map(|alert| (alert.key.clone(), alert.clone())).collect();
         let mut current = problems(snapshot, inputs, settings.delay, now);
         let unsent = [AlertKind::QuorumLost, AlertKind::WebhookFailing].map(AlertKind::as_str);
         current.retain(|c| !settings.mutes(&c.key) && !unsent.contains(&c.key.kind.as_str()));
@@ -145,7 +143,7 @@ impl AlertTracker {
                 unreported.push(condition);
             }
         }
-        self.due = unreported.iter().filter(|c| self.is_due(c, now)).map(|c| c.key.clone()).collect_set();
+        self.due = unreported.iter().filter(|c| self.is_due(c, now)).map(|c| c.key.clone()).collect();
 
         let has_change = !self.due.is_empty() || self.cleared_at.values().any(|at| at.plus(settings.delay) <= now);
         self.group_started_at = has_change.then(|| self.group_started_at.unwrap_or(now).min(now));
@@ -198,7 +196,7 @@ impl AlertTracker {
         }
         for (kind, example) in examples {
             let mut omitted: Vec<&OmittedAlert> = self.omitted.values().filter(|o| o.alert.key.kind == kind).collect();
-            omitted.sort_compact_by_key(|o| Reverse((o.fired_at, o.alert.since)));
+            omitted.sort_by_key(|o| Reverse((o.fired_at, o.alert.since)));
             let names: Vec<&str> = omitted.iter().take(NAMED_MAX).map(|o| o.alert.key.subject.as_str()).collect();
             let (count, names, example) = (omitted.len(), names.join(", "), example.message(snapshot, now));
             let message =
@@ -220,21 +218,21 @@ impl AlertTracker {
         let started = |timers: &BTreeMap<AlertKey, Timestamp>, key: &AlertKey| {
             (key.clone(), timers.get(key).map_or(now, |at| now.min(*at)))
         };
-        self.seen_at = current.iter().map(|condition| started(&self.seen_at, &condition.key)).collect_map();
+        self.seen_at = current.iter().map(|condition| started(&self.seen_at, &condition.key)).collect();
         let has_ended = |key: &AlertKey| self.cleared_at.get(key).is_some_and(|at| at.plus(delay) <= now);
         let has_summary = |key: &AlertKey| stored.get(&summary_key(&key.kind)).is_some_and(|a| a.resolved_at.is_none());
         self.omitted.retain(|key, _| has_summary(key) && (!has_ended(key) || self.seen_at.contains_key(key)));
         // A summary lasts while a problem of its kind needs an alert and has no stored one.
         let needs_alert = |c: &&Condition| c.is_due(now) || self.omitted.contains_key(&c.key);
         let unstored = current.iter().filter(needs_alert).filter(|c| !stored.contains_key(&c.key));
-        let unstored: BTreeSet<&str> = unstored.map(|c| c.key.kind.as_str()).collect_set();
+        let unstored: BTreeSet<&str> = unstored.map(|c| c.key.kind.as_str()).collect();
         let is_present = |key: &AlertKey| match key.subject == OVERFLOW_SUBJECT {
             true => unstored.contains(key.kind.as_str()),
             false => self.seen_at.contains_key(key),
         };
         let firing = stored.values().filter(|alert| alert.resolved_at.is_none()).map(|alert| &alert.key);
         let cleared = firing.chain(self.omitted.keys()).filter(|key| !is_present(key));
-        self.cleared_at = cleared.map(|key| started(&self.cleared_at, key)).collect_map();
+        self.cleared_at = cleared.map(|key| started(&self.cleared_at, key)).collect();
     }
 
     fn since(&self, condition: &Condition) -> Timestamp {

@@ -2,7 +2,6 @@
 
 use super::condition::{AlertKind, Condition, STARTUP_GRACE, long_delay};
 use super::services::ROLLBACK_ALERT_DURATION;
-use compact::Collect;
 use control::allocator::endpoint::missing_ports;
 use control::canary::{CanaryPhase, CanaryStatus};
 use control::orchestrator::rebalance;
@@ -117,8 +116,7 @@ fn unfinished_replacement(
     let tasks = || snapshot.tasks_of_service(&service.id);
     let is_serving = |task: &Task| task.should_run() && task.status.state == TaskState::Running;
     let outdated = tasks().filter(|task| task.spec_version != service.spec_version && is_serving(task));
-    let outdated: BTreeSet<SlotKey> =
-        outdated.filter(|task| !is_current(task)).map(|task| task.slot_key()).collect_set();
+    let outdated: BTreeSet<SlotKey> = outdated.filter(|task| !is_current(task)).map(|task| task.slot_key()).collect();
     if outdated.is_empty() {
         return None;
     }

@@ -4,7 +4,6 @@ use super::finding::{Finding, MissingRules, Severity};
 use super::hosts::RETRY;
 use super::{Case, NAMED_MAX, uses_tls};
 use crate::why::format::join_list;
-use compact::Collect;
 use control::volume_location::node_name;
 use model::{Availability, DataPathReport, HostFirewall, Node, NodeState, Opening, PortConfig, Protocol, SystemFacts};
 use std::collections::BTreeSet;
@@ -114,7 +113,7 @@ fn route_ports(case: &Case<'_>, node: &Node, system: &SystemFacts, firewall: &Ho
         single.is_some_and(|net| is_node(case, net.addr()))
     };
     let closed = system.proxy_ports.into_iter().filter(|port| is_closed(*port));
-    let rules: Rules = closed.map(|port| (port, Protocol::Tcp, None)).collect_set();
+    let rules: Rules = closed.map(|port| (port, Protocol::Tcp, None)).collect();
     if rules.is_empty() || !case.runs_proxy(node) {
         return None;
     }

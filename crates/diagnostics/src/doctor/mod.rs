@@ -17,7 +17,6 @@ use crate::alerts::AlertInputs;
 use crate::why::connectivity::{self, ConnectivityReport, FaultKind, ProbePlan, ProbeResponse};
 use crate::why::format::format_duration;
 use crate::why::route_list::{self, RouteStatus};
-use compact::{Collect, Sort};
 use control::inactivity::Inactivity;
 use control::plural::pluralize;
 use control::routing;
@@ -110,14 +109,14 @@ pub fn examine(snapshot: &Snapshot, evidence: &Evidence, now: Timestamp) -> Exam
         findings.extend(swarm::findings(&case));
         findings.extend(encryption::findings(&case));
     }
-    findings.sort_compact_by_key(|finding| finding.severity);
+    findings.sort_by_key(|finding| finding.severity);
     if findings.len() > FINDINGS_MAX {
         let rest = findings.split_off(FINDINGS_MAX);
         let message = format!("the report omits {}", pluralize(rest.len(), "finding", "findings"));
         findings.push(rest[0].severity.finding("limit", "", &message, "Fix the others, and run the check again."));
     }
     let proxies: Vec<&Node> = snapshot.nodes().map(AsRef::as_ref).filter(|node| case.runs_proxy(node)).collect();
-    let mut proxy_addresses: BTreeSet<IpAddr> = proxies.iter().filter_map(|n| n.status.addr.parse().ok()).collect_set();
+    let mut proxy_addresses: BTreeSet<IpAddr> = proxies.iter().filter_map(|n| n.status.addr.parse().ok()).collect();
     proxy_addresses.extend(proxies.iter().copied().flat_map(features::route_dns::public_addresses));
     for facts in proxies.iter().filter_map(|node| case.facts(node)) {
         proxy_addresses.extend(&facts.addresses);
@@ -153,8 +152,7 @@ fn route_hosts(case: &Case<'_>, proxies: &[&Node]) -> BTreeMap<(String, bool), B
         let is_tls = uses_tls(route);
         // A load balancer may forward the usual port to the one that a proxy listens on.
         let own = proxies.iter().filter_map(|node| case.system(node)).map(|system| system.proxy_ports);
-        let ports: BTreeSet<u16> =
-            own.chain([routing::WEB_PORTS]).map(|ports| ports[usize::from(is_tls)]).collect_set();
+        let ports: BTreeSet<u16> = own.chain([routing::WEB_PORTS]).map(|ports| ports[usize::from(is_tls)]).collect();
         for host in route.hosts.iter().filter(|host| !host.contains('*')) {
             hosts.insert((host.clone(), is_tls), ports.clone());
         }
@@ -200,7 +198,7 @@ fn network_findings(case: &Case<'_>, report: &ConnectivityReport) -> Vec<Finding
 fn two_clocks(report: &ConnectivityReport) -> Option<String> {
     let mut clocks: Vec<(i64, &str)> =
         report.nodes.iter().filter_map(|node| Some((node.ahead_ms?, node.name.as_str()))).collect();
-    clocks.sort_compact();
+    clocks.sort();
     let [(low, behind), (high, ahead)] = clocks[..] else { return None };
     let difference = format_duration(Duration::from_millis(high.abs_diff(low)));
     Some(format!("the clock of {ahead} is {difference} ahead of that of {behind}, so one of them is wrong"))

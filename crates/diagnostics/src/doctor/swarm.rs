@@ -10,7 +10,6 @@ use crate::route_dns;
 use crate::service_health::{Health, ServiceHealth};
 use crate::why::RouteHealth;
 use crate::why::format::join_list;
-use compact::{Collect, Sort};
 use control::plural::pluralize;
 use control::volume_location::node_name;
 use model::{Availability, NodeState};
@@ -86,7 +85,7 @@ pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
     let is_outage = |key: &model::AlertKey| reports_outage(&key.kind) && down.contains_key(key.subject.as_str());
     let mut ranked: Vec<_> =
         conditions.iter().map(|own| (severity(case, own, &settings, is_outage(&own.key)), own)).collect();
-    ranked.sort_compact_by_key(|(severity, condition)| (*severity, AlertKind::parse(&condition.key.kind)));
+    ranked.sort_by_key(|(severity, condition)| (*severity, AlertKind::parse(&condition.key.kind)));
     // A message can be expensive. One finding beyond the limit is enough for the report to say that it is incomplete.
     ranked.truncate(FINDINGS_MAX + 1);
     let describe = |(severity, condition): (Severity, &Condition)| {
@@ -124,7 +123,7 @@ fn down_services<'a>(case: &Case<'a>) -> BTreeMap<&'a str, Option<String>> {
         let found = ServiceHealth::of(snapshot, service, &routes, &case.evidence.alerts.load, case.now);
         (found.health == Health::Down).then_some((service.spec.name.as_str(), found.problem))
     });
-    down.take(FINDINGS_MAX + 1).collect_map()
+    down.take(FINDINGS_MAX + 1).collect()
 }
 
 /// Returns true if this kind of alert describes why a service is down.
@@ -203,7 +202,7 @@ fn remedy(kind: Option<AlertKind>, subject: &str) -> String {
 
 /// Returns the problems that `route ls` shows, except for services that an alert rule already reports.
 fn routes(case: &Case<'_>, conditions: &[Condition], settings: &AlertSettings) -> Vec<Finding> {
-    let reported: BTreeSet<_> = conditions.iter().map(|condition| &condition.key).collect_set();
+    let reported: BTreeSet<_> = conditions.iter().map(|condition| &condition.key).collect();
     let mut all = Vec::new();
     for route in case.routes.iter().filter(|route| !route.problems.is_empty()) {
         let name = route.service.spec.name.as_str();
@@ -274,7 +273,7 @@ fn data_risks(case: &Case<'_>) -> Vec<Finding> {
         let (first, rest) = risk.remedy.split_at(risk.remedy.ceil_char_boundary(1));
         Advice.finding(risk.check, "", &risk.message, &format!("{}{rest}.", first.to_uppercase()))
     };
-    let stacks = compact::Collect::collect_set(mounts.iter().filter_map(|mount| mount.stack.as_ref()));
+    let stacks = mounts.iter().filter_map(|mount| mount.stack.as_ref()).collect::<BTreeSet<_>>();
     let losses = stacks.into_iter().flat_map(|stack| {
         protection::node_loss::of_stack(case.snapshot, stack, case.now).into_iter().filter_map(move |loss| {
             let message = format!("if node {} is lost, stack {stack} is affected: {}", loss.node, loss.cost);

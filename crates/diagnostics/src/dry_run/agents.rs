@@ -9,7 +9,6 @@
 //!
 //! Tasks on nodes that are not ready report nothing.
 
-use compact::Collect;
 use model::{NodeId, NodeState, Task, TaskId, TaskState, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,8 +46,7 @@ impl SimulatedAgents {
     /// Creates the agents of all ready nodes. A transition that is already in progress is timed as if it started now.
     pub(super) fn new(snapshot: &Snapshot, now: Timestamp) -> SimulatedAgents {
         let ready = snapshot.nodes().filter(|n| n.status.state == NodeState::Ready);
-        let mut agents =
-            SimulatedAgents { alive: ready.map(|n| n.id.clone()).collect_set(), ..SimulatedAgents::default() };
+        let mut agents = SimulatedAgents { alive: ready.map(|n| n.id.clone()).collect(), ..SimulatedAgents::default() };
         snapshot.tasks().for_each(|t| agents.observe(t, now));
         agents
     }

@@ -1,7 +1,6 @@
 //! Describes changes to objects for a dry run. The descriptions never contain sensitive values: environment variables,
 //! the data of secrets and configs, keys, or tokens.
 
-use compact::Collect;
 use model::{Cluster, ContainerSpec, Dependency, Mode, Node, PluginSpec, Runtime, Service, ServiceSpec, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Object, ObjectId, Snapshot, Transaction};
@@ -24,7 +23,7 @@ pub(super) fn changed_ids(transactions: &[Transaction]) -> BTreeSet<ObjectId> {
             Change::Put(object) => object.id(),
             Change::Remove(id) => id.clone(),
         })
-        .collect_set()
+        .collect()
 }
 
 pub(super) fn object(
@@ -170,7 +169,7 @@ fn container(old: &ContainerSpec, new: &ContainerSpec) -> Vec<String> {
         of.configs.iter().map(|config| (config.config_id.clone(), config.target.clone())).collect()
     };
     let variables = |of: &ContainerSpec| -> std::collections::BTreeSet<_> {
-        of.secret_variables().map(|(name, secret)| (name.to_owned(), secret.secret_id.clone())).collect_set()
+        of.secret_variables().map(|(name, secret)| (name.to_owned(), secret.secret_id.clone())).collect::<BTreeSet<_>>()
     };
     let parts = [
         ("command", (&old.command, &old.args, &old.dir, &old.user) != (&new.command, &new.args, &new.dir, &new.user)),

@@ -1,7 +1,6 @@
 //! Simulates volume operations for a dry run. The swarm's state does not include volume sizes, so the simulation
 //! assumes that copying takes no time. A move stops the tasks at once, and succeeds as soon as they have ended.
 
-use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_location::operation_in_progress;
 use control::volume_moves::{MovePlan, drain_plan};
@@ -32,7 +31,7 @@ pub(super) fn caused_by_change(base: &Snapshot, baseline_end: &Snapshot, end: &S
         |o: &VolumeOperation| o.trigger == OperationTrigger::Drain && base.volume_operation(&o.id).is_none();
     let key = |o: &VolumeOperation| (o.source.clone(), o.volumes.keys().next().cloned());
     let in_baseline: BTreeSet<_> =
-        baseline_end.volume_operations().filter(|o| is_new_move(o)).map(|o| key(o)).collect_set();
+        baseline_end.volume_operations().filter(|o| is_new_move(o)).map(|o| key(o)).collect();
     let caused = end.volume_operations().filter(|o| is_new_move(o) && !in_baseline.contains(&key(o)));
     caused.map(|operation| VolumeOperation::clone(operation)).collect()
 }
@@ -49,7 +48,7 @@ fn start_drain_move(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> 
         meta: Meta::default(),
         kind: OperationKind::Move,
         trigger: OperationTrigger::Drain,
-        volumes: plan.volumes.into_iter().map(|name| (name, OperationVolume::default())).collect_map(),
+        volumes: plan.volumes.into_iter().map(|name| (name, OperationVolume::default())).collect(),
         source: Some(source),
         target: Some(plan.target),
         phase: OperationPhase::Stopping,
@@ -97,7 +96,7 @@ fn advance(snapshot: &Snapshot, operation: &VolumeOperation, now: Timestamp) -> 
             if tasks.any(|task| task.node_id.as_ref() == Some(source) && !task.status.state.is_terminal()) {
                 return None;
             }
-            let plan = MovePlan { volumes: operation.volumes.keys().cloned().collect_set(), target: target.clone() };
+            let plan = MovePlan { volumes: operation.volumes.keys().cloned().collect(), target: target.clone() };
             transaction = relocation(snapshot, &plan, source, now);
             (OperationPhase::Finished, Some(OperationOutcome::Succeeded))
         }

@@ -2,7 +2,6 @@
 
 use super::agents::SimulatedAgents;
 use super::{DryRunStep, StepAction, describe, reasons};
-use compact::Collect;
 use model::{NodeId, Service, ServiceId, Task, TaskId, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +46,7 @@ impl Recorder {
         let nodes = base.nodes().chain(changed.nodes());
         let mut recorder = Recorder {
             base: base.clone(),
-            names: nodes.map(|n| (n.id.clone(), describe::node_name(n))).collect_map(),
+            names: nodes.map(|n| (n.id.clone(), describe::node_name(n))).collect(),
             newest: BTreeMap::new(),
             predecessors: BTreeMap::new(),
             records: RunRecord { steps: Vec::new(), omitted: 0, running: BTreeMap::new(), duration: Duration::ZERO },
@@ -71,8 +70,7 @@ impl Recorder {
     /// Records a commit, given the state `after` it.
     pub(super) fn observe(&mut self, commit: &Commit, after: &Snapshot, agents: &SimulatedAgents, at: Duration) {
         let created = commit.deltas.iter().filter(|d| d.before.is_none());
-        let replaced_slots: BTreeSet<SlotId> =
-            created.filter_map(|d| task_of(&d.after)).map(|t| slot_id(t)).collect_set();
+        let replaced_slots: BTreeSet<SlotId> = created.filter_map(|d| task_of(&d.after)).map(|t| slot_id(t)).collect();
         for delta in &commit.deltas {
             if let (Some(Object::Service(b)), Some(Object::Service(a))) = (&delta.before, &delta.after) {
                 self.observe_service(b, a, at);

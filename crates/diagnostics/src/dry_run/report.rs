@@ -6,7 +6,6 @@ use super::{
     DryRun, DryRunOptions, DryRunOutcome, DryRunStep, NodePlacement, ServiceImpact, StepAction, UnschedulableTask,
     agents, describe,
 };
-use compact::{Collect, Sort};
 use control::change::allow_from::opened_port_warning;
 use control::change::secret_env::newline_warnings;
 use control::change::service::port_warning;
@@ -129,7 +128,7 @@ fn affected_services(
     steps: &[DryRunStep],
     transactions: &[Transaction],
 ) -> BTreeMap<ServiceId, String> {
-    let named: BTreeSet<&str> = steps.iter().map(|s| s.service.as_str()).collect_set();
+    let named: BTreeSet<&str> = steps.iter().map(|s| s.service.as_str()).collect();
     let changed: BTreeSet<ServiceId> = transactions
         .iter()
         .flat_map(|t| &t.changes)
@@ -138,14 +137,14 @@ fn affected_services(
             Change::Remove(ObjectId::Service(id)) => Some(id.clone()),
             _ => None,
         })
-        .collect_set();
+        .collect();
     let all = base.services().chain(run_result.end.services());
     // Also compare the numbers of running tasks, because a lost task produces no step if it cannot be rescheduled.
     let is_affected = |s: &&Arc<Service>| {
         let runs = |c: &RunResult| c.records.running.get(&s.id).cloned();
         named.contains(s.spec.name.as_str()) || changed.contains(&s.id) || runs(baseline) != runs(run_result)
     };
-    all.filter(is_affected).map(|s| (s.id.clone(), s.spec.name.to_string())).collect_map()
+    all.filter(is_affected).map(|s| (s.id.clone(), s.spec.name.to_string())).collect()
 }
 
 fn service_impact(base: &Snapshot, run_result: &RunResult, id: &ServiceId, name: String) -> ServiceImpact {
@@ -182,7 +181,7 @@ fn desired_tasks(snapshot: &Snapshot, id: &ServiceId) -> u64 {
 }
 
 fn unplaced(snapshot: &Snapshot) -> BTreeSet<UnschedulableTask> {
-    snapshot.unplaced_tasks().map(|task| as_unplaced(task)).collect_set()
+    snapshot.unplaced_tasks().map(|task| as_unplaced(task)).collect()
 }
 
 fn as_unplaced(task: &Task) -> UnschedulableTask {
@@ -204,7 +203,7 @@ fn placement(end: &Snapshot, of: Option<&BTreeMap<ServiceId, String>>) -> Vec<No
             (!entry.tasks.is_empty()).then_some(entry)
         })
         .collect();
-    placement.sort_compact_by(|a, b| (&a.hostname, &a.node).cmp(&(&b.hostname, &b.node)));
+    placement.sort_by(|a, b| (&a.hostname, &a.node).cmp(&(&b.hostname, &b.node)));
     placement
 }
 
@@ -230,7 +229,7 @@ impl Notes {
         if steps.is_empty() {
             return;
         }
-        let services: BTreeSet<&str> = steps.iter().map(|s| s.service.as_str()).collect_set();
+        let services: BTreeSet<&str> = steps.iter().map(|s| s.service.as_str()).collect();
         let services: Vec<&str> = services.into_iter().collect();
         let services = services.join(", ");
         self.0.push(match steps.len() {

@@ -66,7 +66,7 @@ pub(super) fn run(
         start: now,
         now,
         // Start like a new leader: all pending work is derived from the state, not from timers.
-        touched: compact::set([ReconcileKey::All]),
+        touched: BTreeSet::from([ReconcileKey::All]),
         timers: BTreeMap::new(),
         agents,
         recorder,

@@ -2,7 +2,6 @@
 //! no value of a variable, a secret or a config.
 
 use super::describe;
-use compact::Collect;
 use model::{ConfigId, ConfigTarget, ContainerSpec, FileTarget, ImageReference, Service};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -96,7 +95,7 @@ fn image_change(old: &str, new: &str) -> Option<String> {
 }
 
 fn variables(container: &ContainerSpec) -> BTreeMap<String, &String> {
-    container.env.iter().map(|entry| (entry.split('=').next().unwrap_or_default().to_owned(), entry)).collect_map()
+    container.env.iter().map(|entry| (entry.split('=').next().unwrap_or_default().to_owned(), entry)).collect()
 }
 
 fn files(container: &ContainerSpec) -> BTreeMap<String, (&ConfigId, &FileTarget)> {
@@ -104,13 +103,13 @@ fn files(container: &ContainerSpec) -> BTreeMap<String, (&ConfigId, &FileTarget)
         ConfigTarget::File(file) => Some((file.path.to_string(), (&config.config_id, file))),
         ConfigTarget::Runtime => None,
     });
-    files.collect_map()
+    files.collect()
 }
 
 /// Names the keys whose values differ.
 fn differing<T: PartialEq>(noun: &str, old: &BTreeMap<String, T>, new: &BTreeMap<String, T>) -> Option<String> {
     let keys: BTreeSet<&str> =
-        old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).map(String::as_str).collect_set();
+        old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).map(String::as_str).collect();
     let plural = if keys.len() > 1 { "s" } else { "" };
     (!keys.is_empty()).then(|| format!("{noun}{plural} {}", Vec::from_iter(keys).join(" ")))
 }

@@ -14,10 +14,10 @@ pub use features::backup_scope::{DataMount, Omission, data_mounts};
 pub use repository::state_backup_time;
 
 use crate::why::format::join_list;
-use compact::Collect;
 use control::alert_settings::AlertSettings;
 use features::backup_health::{self, BackupHealth};
 use model::{DataSource, OperationKind, RestoreFrom, Timestamp, Volume, VolumeOperation};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use store::Snapshot;
 
@@ -68,11 +68,11 @@ pub fn risks(snapshot: &Snapshot, mounts: &[DataMount]) -> Vec<Risk> {
 pub(crate) fn omissions(mounts: &[DataMount]) -> Vec<Risk> {
     let risk = |omission: Omission| {
         let omitted = mounts.iter().filter(|mount| mount.omission == Some(omission));
-        let places = Vec::from_iter(omitted.map(|mount| mount.source.to_string()).collect_set());
+        let places = Vec::from_iter(omitted.map(|mount| mount.source.to_string()).collect::<BTreeSet<_>>());
         let message = format!("no scheduled backup includes {}", join_list(&places, "or", NAMED_MAX));
         Some(Risk { check: "no-backup", message, remedy: omission.remedy()? })
     };
-    mounts.iter().filter_map(|mount| mount.omission).collect_set().into_iter().filter_map(risk).collect()
+    mounts.iter().filter_map(|mount| mount.omission).collect::<BTreeSet<_>>().into_iter().filter_map(risk).collect()
 }
 
 fn long_freeze(snapshot: &Snapshot, mounts: &[DataMount]) -> Option<Risk> {
@@ -162,7 +162,7 @@ fn changed_secrets(snapshot: &Snapshot, restore: &VolumeOperation) -> Option<Str
                 .payload(&own.payload_id())
                 .is_some_and(|data| data.id.version > 1 && data.meta.created_at > time)
     };
-    let names = Vec::from_iter(used.filter(is_changed).map(|own| own.spec.name.to_string()).collect_set());
+    let names = Vec::from_iter(used.filter(is_changed).map(|own| own.spec.name.to_string()).collect::<BTreeSet<_>>());
     (!names.is_empty()).then(|| {
         format!(
             "secret {} has changed since the backup, and keeps its new value; a database in the backup still expects its \
@@ -175,7 +175,7 @@ fn changed_secrets(snapshot: &Snapshot, restore: &VolumeOperation) -> Option<Str
 /// Returns the records of the volumes among the mounts.
 fn recorded<'a, 'm>(snapshot: &'a Snapshot, mounts: impl Iterator<Item = &'m DataMount>) -> Vec<&'a Volume> {
     let volumes = mounts.filter_map(|mount| mount.record(snapshot));
-    volumes.map(|volume| (&volume.id, volume)).collect_map().into_values().collect()
+    volumes.map(|volume| (&volume.id, volume)).collect::<BTreeMap<_, _>>().into_values().collect()
 }
 
 impl fmt::Display for Risk {

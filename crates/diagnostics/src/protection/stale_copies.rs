@@ -1,11 +1,11 @@
 //! The messages about stale copies, and the commands that continue from one or remove one.
 
 use super::Risk;
-use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_moves::group::current_copies;
 use features::volume_operations::backup_name;
 use model::{NodeId, NodeState, Timestamp, UnusedCopy, Volume, VolumeName, VolumeOperation};
+use std::collections::BTreeSet;
 use store::Snapshot;
 use text::shell_word;
 
@@ -26,7 +26,7 @@ pub(super) fn accumulation(snapshot: &Snapshot, volume: &Volume) -> Option<Risk>
     let is_safe = |name: &&VolumeName| {
         **name != volume.id && stale().filter(|copy| copy.name == *name).all(|copy| is_removable(&copy))
     };
-    let names = stale().map(|copy| copy.name).filter(is_safe).collect_set();
+    let names = stale().map(|copy| copy.name).filter(is_safe).collect::<BTreeSet<_>>();
     let names = Vec::from_iter(names.into_iter().take(REMOVED_MAX).map(|name| shell_word(name.as_str())));
     let id = shell_word(volume.id.as_str());
     let remedy = if stale().all(|copy| is_removable(&copy)) {

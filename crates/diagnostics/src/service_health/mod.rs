@@ -9,7 +9,6 @@ use crate::alerts::{AlertKind, Condition, jobs, second_writer, services};
 use crate::route_state::{ProbeRecords, RouteEvidence, RouteState};
 use crate::why::format::join_list;
 use crate::why::{RouteHealth, route_outage};
-use compact::Collect;
 use control::eligibility::{Eligibility, eligibility, is_down};
 use control::inactivity::Inactivity;
 use control::load::{RequestMeter, SharedLoad};
@@ -17,7 +16,7 @@ use control::orchestrator::job::{self, SlotState};
 use control::planning::slot::{self, Slot, Slots};
 use control::plural::pluralize;
 use model::{Availability, Protocol, RouteAnswer, Service, Task, TaskState, Timestamp};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::Snapshot;
 
@@ -129,7 +128,7 @@ impl ServiceHealth {
             (problem, conflict) => problem.or(conflict.map(ToString::to_string)),
         };
         let desired = if matches!(health, Health::Inactive | Health::Completed) { 0 } else { desired };
-        let serving = case.serving.iter().map(|task| task.slot_key()).collect_set().len() as u64;
+        let serving = case.serving.iter().map(|task| task.slot_key()).collect::<BTreeSet<_>>().len() as u64;
         ServiceHealth { health, inactivity, serving: serving.min(desired), desired, problem }
     }
 }
@@ -311,8 +310,7 @@ impl Case<'_> {
     /// Reports the published TCP ports on which no serving task listens.
     fn closed_ports(&self) -> Option<Verdict> {
         let published = self.service.endpoint.ports.iter().chain(self.serving.iter().flat_map(|task| &task.host_ports));
-        let ports: BTreeSet<u16> =
-            published.filter(|p| p.protocol == Protocol::Tcp).map(|p| p.target_port).collect_set();
+        let ports: BTreeSet<u16> = published.filter(|p| p.protocol == Protocol::Tcp).map(|p| p.target_port).collect();
         let is_closed = |port: &&u16| {
             self.serving.iter().all(|task| task.status.listeners.as_ref().is_some_and(|own| own.lacks(**port)))
         };
@@ -346,7 +344,9 @@ impl Case<'_> {
         let (total, mut by_route) = load.read(|load| {
             let meters = load.service(&self.service.id);
             let routes = meters.into_iter().flat_map(|meters| &meters.routes);
-            let by_route = routes.filter_map(|(name, meter)| Some((name.clone(), Some(errors(meter)?)))).collect_map();
+            let by_route = routes
+                .filter_map(|(name, meter)| Some((name.clone(), Some(errors(meter)?))))
+                .collect::<BTreeMap<_, _>>();
             (meters.and_then(|meters| errors(meters.requests.as_deref()?)), by_route)
         });
         let (records, name) = (ProbeRecords::of(self.snapshot, self.service), &self.service.spec.name);

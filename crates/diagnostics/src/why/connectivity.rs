@@ -3,7 +3,6 @@
 pub(super) mod pairs;
 
 use super::format::{DisplayNames, format_duration, join_list};
-use compact::{Collect, Sort};
 use model::{DataPathReport, EncryptionStage, Node, NodeId, NodeState, ProbePeer, ProbeReport, ProbeRequest};
 use pairs::Pairs;
 use std::collections::{BTreeMap, BTreeSet};
@@ -154,7 +153,7 @@ pub(super) fn sends_encrypted(state: &Snapshot) -> bool {
 
 /// Returns the reports of the nodes that sent one.
 pub(super) fn reports(responses: &BTreeMap<NodeId, ProbeResponse>) -> BTreeMap<&NodeId, &ProbeReport> {
-    responses.iter().filter_map(|(id, response)| Some((id, response.report.as_ref().ok()?))).collect_map()
+    responses.iter().filter_map(|(id, response)| Some((id, response.report.as_ref().ok()?))).collect()
 }
 
 /// Plans the probes. If `about` has several nodes, the plan tests the paths between them. If it has one, the plan tests
@@ -163,7 +162,7 @@ pub fn plan_probes(state: &Snapshot, about: &BTreeSet<NodeId>, id: &str) -> Prob
     let is_named = |node: &Node| about.contains(&node.id);
     let mut nodes: Vec<&Node> = state.nodes().map(AsRef::as_ref).filter(|n| about.len() < 2 || is_named(n)).collect();
     // In a large swarm, prefer the named nodes, and then the managers, which every node must reach.
-    nodes.sort_compact_by_key(|n| (!is_named(n), n.manager.is_none()));
+    nodes.sort_by_key(|n| (!is_named(n), n.manager.is_none()));
     let skipped = nodes.len().saturating_sub(ProbeRequest::PEERS_MAX);
     nodes.truncate(ProbeRequest::PEERS_MAX);
     let (available, unavailable): (Vec<&Node>, Vec<&Node>) =
@@ -180,8 +179,8 @@ pub fn plan_probes(state: &Snapshot, about: &BTreeSet<NodeId>, id: &str) -> Prob
         (node.id.clone(), request)
     };
     ProbePlan {
-        requests: available.iter().map(request_for).collect_map(),
-        unavailable: unavailable.iter().map(|n| (n.id.clone(), control::scheduler::unavailable(n))).collect_map(),
+        requests: available.iter().map(request_for).collect(),
+        unavailable: unavailable.iter().map(|n| (n.id.clone(), control::scheduler::unavailable(n))).collect(),
         skipped,
     }
 }
@@ -209,7 +208,7 @@ pub fn diagnose(state: &Snapshot, plan: &ProbePlan, responses: &BTreeMap<NodeId,
     diagnosis.check_pairs();
     let mtus = diagnosis.mtus();
     let clocks = diagnosis.clocks(responses);
-    let at_fault: BTreeSet<&NodeId> = diagnosis.faults.iter().flat_map(|fault| &fault.nodes).collect_set();
+    let at_fault: BTreeSet<&NodeId> = diagnosis.faults.iter().flat_map(|fault| &fault.nodes).collect();
     let row = |node: &NodeId| {
         let report = diagnosis.reports.get(node);
         let control = report.map(|r| &r.control).filter(|c| !c.is_empty());
@@ -232,7 +231,7 @@ pub fn diagnose(state: &Snapshot, plan: &ProbePlan, responses: &BTreeMap<NodeId,
         }
     };
     let mut nodes: Vec<NodeConnectivity> = plan.requests.keys().chain(plan.unavailable.keys()).map(row).collect();
-    nodes.sort_compact_by(|a, b| (!a.is_at_fault, &a.name, &a.node).cmp(&(!b.is_at_fault, &b.name, &b.node)));
+    nodes.sort_by(|a, b| (!a.is_at_fault, &a.name, &a.node).cmp(&(!b.is_at_fault, &b.name, &b.node)));
     let faults = diagnosis.faults.iter().map(|fault| fault.line.clone()).collect();
     ConnectivityReport { nodes, faults, details: diagnosis.faults }
 }
@@ -285,7 +284,7 @@ impl UdpPaths {
 
 impl Diagnosis<'_> {
     fn fault<'n>(&mut self, kind: FaultKind, nodes: impl IntoIterator<Item = &'n NodeId>, line: String) {
-        self.faults.push(Fault { kind, nodes: nodes.into_iter().cloned().collect_set(), line });
+        self.faults.push(Fault { kind, nodes: nodes.into_iter().cloned().collect(), line });
     }
 
     fn named<'n>(&self, nodes: impl IntoIterator<Item = &'n NodeId>, word: &str) -> String {
@@ -443,7 +442,7 @@ impl Diagnosis<'_> {
         if blocked.is_empty() {
             return;
         }
-        let nodes: BTreeSet<&NodeId> = tried.iter().flat_map(|(from, to)| [from, to]).collect_set();
+        let nodes: BTreeSet<&NodeId> = tried.iter().flat_map(|(from, to)| [from, to]).collect();
         if blocked == tried && nodes.len() > 2 {
             let line = format!(
                 "no node receives {traffic} from any other: open {port} between all nodes. If your platform reserves \
@@ -455,9 +454,9 @@ impl Diagnosis<'_> {
             let its: Vec<_> = tried.iter().filter(|path| is_its(path)).collect();
             its.len() > 1 && its.iter().all(|path| blocked.contains(*path))
         };
-        let no_inbound: BTreeSet<&NodeId> = nodes.iter().copied().filter(|n| all_of(&|(_, to)| to == *n)).collect_set();
+        let no_inbound: BTreeSet<&NodeId> = nodes.iter().copied().filter(|n| all_of(&|(_, to)| to == *n)).collect();
         let no_outbound: BTreeSet<&NodeId> =
-            nodes.iter().copied().filter(|n| all_of(&|(from, _)| from == *n)).collect_set();
+            nodes.iter().copied().filter(|n| all_of(&|(from, _)| from == *n)).collect();
         for node in &no_inbound {
             let name = self.names.node(node);
             self.fault(
@@ -545,9 +544,9 @@ impl Diagnosis<'_> {
     /// reference, because it may be wrong itself.
     fn clocks(&mut self, responses: &BTreeMap<NodeId, ProbeResponse>) -> BTreeMap<NodeId, i64> {
         let responded = responses.iter().filter(|(_, a)| a.report.is_ok());
-        let mut ahead: BTreeMap<NodeId, i64> = responded.map(|(id, a)| (id.clone(), a.ahead_ms)).collect_map();
+        let mut ahead: BTreeMap<NodeId, i64> = responded.map(|(id, a)| (id.clone(), a.ahead_ms)).collect();
         let mut sorted: Vec<i64> = ahead.values().copied().collect();
-        sorted.sort_compact();
+        sorted.sort();
         let median = sorted.get(sorted.len().saturating_sub(1) / 2).copied().unwrap_or_default();
         ahead.values_mut().for_each(|ms| *ms = ms.saturating_sub(median));
         for (node, ms) in &ahead {

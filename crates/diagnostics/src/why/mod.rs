@@ -25,7 +25,6 @@ pub use network_path::{ConnectionTrace, TraceStage, TraceStep, resolve_service, 
 pub use route_health::{RouteFault, RouteHealth};
 pub(crate) use route_outage::route_outage;
 
-use compact::{Collect, Sort};
 use control::allocator::endpoint::missing_ports;
 use control::eligibility::{Eligibility, counts_as_running, eligibility, is_down};
 use control::inactivity::Inactivity;
@@ -288,7 +287,7 @@ impl<'a> Explainer<'a> {
     fn failing_nodes(&self) -> Vec<String> {
         let tasks = self.snapshot.tasks_of_service(&self.service.id);
         let unstarted = tasks.filter(|t| t.status.running_at.is_none() && t.status.state != TaskState::Running);
-        let nodes: BTreeSet<&NodeId> = unstarted.filter_map(|t| t.node_id.as_ref()).collect_set();
+        let nodes: BTreeSet<&NodeId> = unstarted.filter_map(|t| t.node_id.as_ref()).collect();
         let describe = |id: &NodeId| {
             let fault = start_fault(self.snapshot, self.snapshot.node(id)?)?;
             Some(format!("node {} {}", self.names.node(id), fault.message()))
@@ -392,7 +391,7 @@ impl<'a> Explainer<'a> {
         // run a task when they return. Users need to know this to keep waiting.
         let fits = |n: &model::Node| spec.placement.as_ref().is_none_or(|p| p.unmet(n).next().is_none());
         let may_return = |n: &model::Node| n.status.state == NodeState::Down && fits(n);
-        ineligible.sort_compact_by_key(|n| !may_return(n));
+        ineligible.sort_by_key(|n| !may_return(n));
         let reasons: Vec<(String, String)> = ineligible.iter().map(|n| (self.names.node(&n.id), reason(n))).collect();
         let is_provisional = may_return(ineligible.first()?);
         let message = format!("left out: {}", format::by_reason(&reasons, NODES_NAMED_MAX));

@@ -3,7 +3,6 @@
 use super::connectivity::{self, ProbePlan, ProbeResponse, pairs};
 use super::format::{DisplayNames, join_list};
 use super::resolve::{Resolved, Target, resolve};
-use compact::{Collect, Sort};
 use control::allocator::endpoint::allocation_error;
 use model::{
     EndpointMode, NameKind, Network, NetworkRequest, NetworkTarget, Node, NodeId, Service, Task, TaskState, Timestamp,
@@ -124,7 +123,7 @@ pub fn trace_to_container(state: &Snapshot, from: &Service, name: &str) -> Optio
             (container.to_owned(), &standalone.attachment, &standalone.node, ", a standalone container")
         }
     };
-    let ends = ends(state, from, network, compact::set([node.clone()]));
+    let ends = ends(state, from, network, BTreeSet::from([node.clone()]));
     let (address, node) = (attachment.addresses.first()?.addr(), names.node(node));
     let step = |part, line| TraceStep { part, is_ok: true, line };
     let steps = vec![
@@ -149,7 +148,7 @@ fn ends(state: &Snapshot, from: &Service, network: &Network, to: BTreeSet<NodeId
 }
 
 fn nodes_of(tasks: &[&Arc<Task>]) -> BTreeSet<NodeId> {
-    tasks.iter().filter_map(|task| task.node_id.clone()).collect_set()
+    tasks.iter().filter_map(|task| task.node_id.clone()).collect()
 }
 
 fn running<'a>(state: &'a Snapshot, service: &Service) -> Vec<&'a Arc<Task>> {
@@ -181,7 +180,7 @@ fn describe_way(state: &Snapshot, from: &BTreeSet<NodeId>, to: &BTreeSet<NodeId>
 impl ConnectionTrace {
     /// Plans the probes between the nodes of both ends, if all traffic is encrypted or one of them may be behind NAT.
     pub fn plan_probes(&self, state: &Snapshot, id: &str) -> Option<ProbePlan> {
-        let nodes: BTreeSet<NodeId> = self.ends.iter().flatten().cloned().collect_set();
+        let nodes: BTreeSet<NodeId> = self.ends.iter().flatten().cloned().collect();
         let may_be_behind_nat =
             |id: &NodeId| state.node(id).is_some_and(|node| node.data_path() != node.status.addr.parse().ok());
         let is_needed = connectivity::sends_encrypted(state) || nodes.iter().any(may_be_behind_nat);
@@ -237,12 +236,10 @@ impl<'a> Tracer<'a> {
 
     /// Returns the networks that both services are on, starting with the one on which the name resolves.
     fn shared(&self) -> Vec<&'a Network> {
-        let of_other: BTreeSet<_> = self.to.spec.task.swarm_networks().collect_set();
+        let of_other: BTreeSet<_> = self.to.spec.task.swarm_networks().collect();
         let both = self.from.spec.task.swarm_networks().filter(|id| of_other.contains(id));
         let mut shared: Vec<&Network> = both.filter_map(|id| self.state.network(id)).map(AsRef::as_ref).collect();
-        shared.sort_compact_by_key(|network| {
-            self.resolved.as_ref().is_none_or(|resolved| resolved.network.id != network.id)
-        });
+        shared.sort_by_key(|network| self.resolved.as_ref().is_none_or(|resolved| resolved.network.id != network.id));
         shared
     }
 

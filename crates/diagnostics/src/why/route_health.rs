@@ -2,7 +2,6 @@
 //! or a task does not listen on the route's port.
 
 use super::format::{DisplayNames, join_list};
-use compact::{Collect, Sort};
 use control::change::displacement::displaced_routes;
 use control::foreign_ports::ForeignPorts;
 use control::http_routes::traefik_names::runs_traefik;
@@ -78,7 +77,7 @@ impl<'a> RouteHealth<'a> {
             return (!service.spec.routes.is_empty()).then(|| lasting(message)).into_iter().collect();
         }
         let own = routing::serving_input(service, &policy.routes).read_alone();
-        let ports: RoutePorts = own.routes.iter().map(|route| route.port).collect_set();
+        let ports: RoutePorts = own.routes.iter().map(|route| route.port).collect();
         if ports.is_empty() {
             return Vec::new();
         }
@@ -100,7 +99,7 @@ impl<'a> RouteHealth<'a> {
     pub fn task_faults(&self, service: &Service) -> Vec<RouteFault> {
         let Some(cluster) = self.snapshot.cluster().filter(|_| service.spec.has_routes()) else { return Vec::new() };
         let own = routing::serving_input(service, &cluster.spec.policy.routes).read_alone();
-        let ports: RoutePorts = own.routes.iter().map(|route| route.port).collect_set();
+        let ports: RoutePorts = own.routes.iter().map(|route| route.port).collect();
         ports.into_iter().filter_map(|port| self.port_fault(service, port)).collect()
     }
 
@@ -127,7 +126,7 @@ impl<'a> RouteHealth<'a> {
     pub(super) fn port_fault(&self, service: &Service, port: Option<u16>) -> Option<RouteFault> {
         let mut closed: Vec<(&Task, &Listeners)> =
             listeners(self.snapshot, service).filter(|(_, listeners)| !listeners.serves(port)).collect();
-        closed.sort_compact_by_key(|(task, _)| task.slot);
+        closed.sort_by_key(|(task, _)| task.slot);
         let (_, example) = closed.first()?;
         // A closed port is a fault only if a route forwards requests to it. A route may redirect requests instead,
         // using a middleware that another service defines. This check therefore needs the labels of all services.
@@ -224,11 +223,13 @@ fn has_traefik(snapshot: &Snapshot) -> bool {
 }
 
 fn forwarded_ports(snapshot: &Snapshot) -> BTreeMap<ServiceId, RoutePorts> {
-    let ports = |routes: &[Route]| routes.iter().filter(|route| forwards(route)).map(|route| route.port).collect_set();
+    let ports = |routes: &[Route]| {
+        routes.iter().filter(|route| forwards(route)).map(|route| route.port).collect::<BTreeSet<_>>()
+    };
     routing::parsed_labels(snapshot)
         .iter()
         .map(|(service, parsed)| (service.id.clone(), ports(&parsed.routes)))
-        .collect_map()
+        .collect()
 }
 
 /// Returns whether the route is expected to forward requests to a task. Returns false for blocked routes, routes

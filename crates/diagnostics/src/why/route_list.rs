@@ -2,7 +2,6 @@
 
 use super::route_health::{RouteHealth, default_port, forwards};
 use crate::certificate_health;
-use compact::Sort;
 use control::certificate_use::{CertificateScope, ParseCertificate};
 use control::http_routes::traefik_names::runs_traefik;
 use control::inactivity::Inactivity;
@@ -168,7 +167,7 @@ impl CertificateIndex {
 impl RouteStatus {
     fn new(service: &Arc<Service>, name: &str, rule: Option<&routes::Rule>) -> RouteStatus {
         let mut hosts: Vec<String> = rule.iter().flat_map(|rule| rule.hosts()).map(ToString::to_string).collect();
-        hosts.sort_compact();
+        hosts.sort();
         hosts.dedup();
         RouteStatus {
             name: name.to_owned(),

@@ -1,7 +1,6 @@
 //! Decides whether the faults of a service's routes affect all of its requests.
 
 use super::{RouteFault, RouteHealth};
-use compact::Collect;
 use control::routing;
 use model::{Listeners, Node, NodeState, Service, Task};
 use std::collections::BTreeSet;
@@ -31,7 +30,7 @@ pub(crate) fn route_outage(
         return Some(fault.clone());
     }
     let own = routing::spec_input(service.effective_spec(), &policy.routes).read_alone();
-    let ports: BTreeSet<Option<u16>> = own.routes.iter().map(|route| route.port).collect_set();
+    let ports: BTreeSet<Option<u16>> = own.routes.iter().map(|route| route.port).collect();
     let lacks_all = |listeners: &Listeners| {
         ports.iter().all(|port| port.or_else(|| listeners.default_route_port()).is_none_or(|p| listeners.lacks(p)))
     };

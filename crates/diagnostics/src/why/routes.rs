@@ -1,7 +1,6 @@
 //! Explains why requests do not reach a service that has routes.
 
 use crate::certificate_health::describe_order;
-use compact::Collect;
 use control::forward_auth::AuthenticatorResolver;
 use control::http_routes::route_warnings::Overrides;
 use control::routing;
@@ -93,9 +92,9 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         let reason = if taken.is_stricter { "whose route has stricter access checks" } else { "which is older" };
         Some(format!("requests for {} go to service {}, {reason}", taken.route, owner.spec.name))
     }));
-    let hosts: BTreeSet<_> = rules().flat_map(|rule| rule.hosts()).collect_set();
+    let hosts: BTreeSet<_> = rules().flat_map(|rule| rule.hosts()).collect();
     // Remove duplicates, because several hosts can share one ACME order for a wildcard certificate.
-    lines.extend(hosts.into_iter().filter_map(|host| describe_order(cluster, host, now)).collect_set());
+    lines.extend(hosts.into_iter().filter_map(|host| describe_order(cluster, host, now)).collect::<BTreeSet<_>>());
     lines
 }
 

@@ -1,7 +1,6 @@
 //! The lines of `service why` about a service's volumes: their locations, operations and backups, and other copies.
 
 use super::format::format_duration;
-use compact::Collect;
 use control::backup_settings::{RESTORE_AFTER_DEFAULT, ServiceBackup};
 use control::eligibility::{down_since, is_down};
 use control::planning::slot::Slots;
@@ -35,7 +34,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, slots: &Slots, now: 
     };
     let numbers = slots.keys().filter_map(|key| if let SlotId::Number(n) = key.slot { Some(n) } else { None });
     let mounts = [1].into_iter().chain(numbers.take(DESCRIBED_MAX)).flat_map(|slot| service.local_mounts(slot));
-    let volumes: BTreeSet<VolumeName> = mounts.filter(|m| m.is_pinned_in(service)).map(|m| m.name).collect_set();
+    let volumes: BTreeSet<VolumeName> = mounts.filter(|m| m.is_pinned_in(service)).map(|m| m.name).collect();
     let mut lines = Vec::new();
     for volume in volumes.iter().take(DESCRIBED_MAX).map(|volume| observe(snapshot, volume, Evidence::Started)) {
         let Some(own) = volume.copy_of(&service.spec.name) else { continue };

@@ -14,7 +14,6 @@ use crate::companions::{MountedPaths, is_companion, select};
 use crate::{ContainerPhase, EngineError};
 use bollard::models::{ChangeType, ContainerInspectResponse};
 use bollard::query_parameters::InspectContainerOptions;
-use compact::Collect;
 use stand_ins::StandIns;
 use std::collections::BTreeSet;
 use std::io;
@@ -76,7 +75,7 @@ impl DockerEngine {
         let changes = self.written_paths(from).await?;
         let mut mounts = MountedPaths::default();
         let targets = [&old, &new].into_iter().flat_map(|container| container.mounts.iter().flatten());
-        for target in targets.filter_map(|mount| mount.destination.as_ref()).collect_set() {
+        for target in targets.filter_map(|mount| mount.destination.as_ref()).collect::<BTreeSet<_>>() {
             let resolved = self.resolve_target(to, Path::new(target), &changes).await?;
             mounts.files.extend(files.get(target).map(|is_unchanged| (resolved.clone(), *is_unchanged)));
             mounts.all.push(resolved);
@@ -112,7 +111,7 @@ impl DockerEngine {
         let call = client.container_changes(id);
         let changes = self.call_with_timeout("list a container's changed files", COPY_TIMEOUT, call).await?;
         let written = changes.into_iter().flatten().filter(|change| change.kind != DELETED);
-        Ok(written.map(|change| change.path.into()).collect_set())
+        Ok(written.map(|change| change.path.into()).collect::<BTreeSet<_>>())
     }
 
     /// Makes the files of containers durable. If this process cannot see the engine's directories, that is left to the

@@ -1,7 +1,6 @@
 //! Converts Docker's system info to a node description.
 
 use bollard::models::{GenericResourcesInner, SystemInfo};
-use compact::Collect;
 use model::{EngineDescription, GenericResource, NodeDescription, Platform, Resources};
 use std::collections::BTreeSet;
 
@@ -26,7 +25,7 @@ pub(super) fn node_description(
     let pairs = |(kind, names): (&str, Option<Vec<String>>)| {
         names.unwrap_or_default().into_iter().map(|name| (kind.to_owned(), name)).collect::<Vec<_>>()
     };
-    let mut plugins: BTreeSet<(String, String)> = kinds.into_iter().flat_map(pairs).chain(managed).collect_set();
+    let mut plugins: BTreeSet<(String, String)> = kinds.into_iter().flat_map(pairs).chain(managed).collect();
     // A rootless engine lists the overlay driver although it cannot use it.
     if info.security_options.unwrap_or_default().iter().any(|option| option == "name=rootless") {
         plugins.remove(&("Network".to_owned(), "overlay".to_owned()));
@@ -47,7 +46,7 @@ pub(super) fn node_description(
         engine: EngineDescription {
             id: info.id.unwrap_or_default(),
             version: info.server_version.unwrap_or_default(),
-            labels: labels.into_iter().map(label).collect_map(),
+            labels: labels.into_iter().map(label).collect(),
             plugins: plugins.into_iter().collect(),
         },
         ..NodeDescription::default()

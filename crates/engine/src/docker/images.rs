@@ -17,7 +17,6 @@ use crate::{DiskSpace, EngineError, ImageState, Images};
 use async_trait::async_trait;
 use bollard::query_parameters as query;
 use bytes::Bytes;
-use compact::Collect;
 use futures::StreamExt as _;
 use futures::channel::mpsc::Receiver;
 use http_body_util::StreamBody;
@@ -89,7 +88,7 @@ impl DockerEngine {
 fn image_state(image: &Value) -> Option<ImageState> {
     let names = ["RepoTags", "RepoDigests"].into_iter().filter_map(|field| image[field].as_array()).flatten();
     let references = names.filter_map(Value::as_str).filter(|name| !name.starts_with("<none>"));
-    let references = references.map(ImageState::normalize_reference).collect_set();
+    let references = references.map(ImageState::normalize_reference).collect::<BTreeSet<_>>();
     Some(ImageState { id: image["Id"].as_str()?.to_owned(), references })
 }
 
@@ -157,7 +156,7 @@ impl Images for DockerEngine {
         let Some(Value::Array(images)) = found else {
             return Err(EngineError::Failed("failed to list images: the Docker Engine did not return a list".into()));
         };
-        Ok(images.iter().filter_map(image_state).map(|image| (image.id, image.references)).collect_map())
+        Ok(images.iter().filter_map(image_state).map(|image| (image.id, image.references)).collect::<BTreeMap<_, _>>())
     }
 
     async fn image_remove(&self, image: &ImageState) -> Result<(), EngineError> {

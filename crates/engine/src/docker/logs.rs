@@ -9,7 +9,6 @@ use crate::{EngineError, LogChunk, LogOptions};
 use bollard::ClientVersion;
 use bollard::models::ContainerInspectResponse;
 use bytes::{Buf as _, Bytes, BytesMut};
-use compact::Collect;
 use files::RotatedLog;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use http::Request;
@@ -236,7 +235,7 @@ fn details(line: &[u8]) -> BTreeMap<String, String> {
     };
     let end = line.iter().position(|b| matches!(b, b' ' | b'\n')).unwrap_or(0);
     let pairs = line[..end].split(|b| *b == b',').filter(|pair| !pair.is_empty());
-    pairs.flat_map(form_urlencoded::parse).map(|(k, v)| (k.into_owned(), v.into_owned())).collect_map()
+    pairs.flat_map(form_urlencoded::parse).map(|(k, v)| (k.into_owned(), v.into_owned())).collect()
 }
 
 #[cfg(test)]

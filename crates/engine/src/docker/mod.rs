@@ -36,7 +36,6 @@ use bollard::errors::Error as Bollard;
 use bollard::models::SystemInfo;
 use bollard::query_parameters as query;
 use bollard::{API_DEFAULT_VERSION, ClientVersion, Docker};
-use compact::Sort;
 use describe::ContainerRoot;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use model::{GenericResource, NodeDescription};
@@ -418,7 +417,7 @@ fn root_cause(error: &dyn std::error::Error) -> String {
 }
 
 fn label_filters(label: &str) -> BTreeMap<&'static str, Vec<String>> {
-    compact::map([("label", vec![label.to_owned()])])
+    BTreeMap::from([("label", vec![label.to_owned()])])
 }
 
 #[async_trait]
@@ -536,7 +535,7 @@ impl Engine for DockerEngine {
         let found =
             self.call_with_timeout("list containers", READ_TIMEOUT, client.list_containers(Some(options))).await?;
         let mut containers: Vec<ContainerSummary> = found.into_iter().map(observe::summary).collect();
-        containers.sort_compact_by(|a, b| a.name.cmp(&b.name));
+        containers.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(containers)
     }
 

@@ -10,7 +10,6 @@ use bollard::models::{
 use bollard::query_parameters::{
     InspectContainerOptions, InspectNetworkOptions, ListContainersOptionsBuilder, ListNetworksOptions,
 };
-use compact::Collect;
 use std::path::{Path, PathBuf};
 
 #[async_trait]
@@ -22,7 +21,7 @@ impl Networks for DockerEngine {
         let state = |network: bollard::models::Network| NetworkState {
             id: network.id.unwrap_or_default(),
             name: network.name.unwrap_or_default(),
-            labels: network.labels.unwrap_or_default().into_iter().collect_map(),
+            labels: network.labels.unwrap_or_default().into_iter().collect(),
             internal: network.internal.unwrap_or_default(),
         };
         Ok(found.into_iter().map(state).collect())
@@ -96,7 +95,7 @@ impl Networks for DockerEngine {
                 aliases: names.into_iter().filter(|other| *other != name).collect(),
                 networks,
                 name,
-                labels: found.config.and_then(|config| config.labels).unwrap_or_default().into_iter().collect_map(),
+                labels: found.config.and_then(|config| config.labels).unwrap_or_default().into_iter().collect(),
             });
         }
         Ok(members)

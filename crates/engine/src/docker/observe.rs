@@ -8,7 +8,6 @@ use bollard::models::{
     PortSummaryTypeEnum,
 };
 use bollard::query_parameters::EventsOptionsBuilder;
-use compact::Collect;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use model::{AnonymousVolumes, PortStatus, Protocol, Timestamp, VolumeName, secret_env};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +35,7 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
     let is_dead = matches!(state.status, Some(Status::DEAD | Status::REMOVING));
     let health_check = health_check(&config).map(Box::new);
     let retries = config.healthcheck.and_then(|h| h.retries).filter(|n| *n > 0).unwrap_or(DEFAULT_HEALTH_RETRIES);
-    let labels: BTreeMap<String, String> = config.labels.unwrap_or_default().into_iter().collect_map();
+    let labels: BTreeMap<String, String> = config.labels.unwrap_or_default().into_iter().collect();
     // The error of a failed start can quote a variable.
     let (error, env) = (state.error.unwrap_or_default(), config.env.unwrap_or_default());
     let error = secret_env::hide(&error, secret_env::names_in(&labels), &env);
@@ -48,7 +47,7 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
         phase,
         pid: state.pid.unwrap_or_default(),
         started_at: state.started_at.as_deref().and_then(since_epoch).map(Timestamp::from_unix).unwrap_or_default(),
-        networks: Vec::from_iter(endpoints.map(|(name, _)| name.clone()).collect_set()),
+        networks: Vec::from_iter(endpoints.map(|(name, _)| name.clone()).collect::<BTreeSet<_>>()),
         exposed_port: super::sockets::only_tcp_port(config.exposed_ports.iter().flatten()),
         is_sandboxed: response.host_config.and_then(|host| host.runtime).is_some_and(|name| is_sandbox(&name)),
         exit_code: (phase == ContainerPhase::Exited).then(|| state.exit_code.unwrap_or_default()),
@@ -74,13 +73,13 @@ fn is_sandbox(runtime: &str) -> bool {
 /// Returns the driver of each named volume of a container.
 pub(super) fn named_volumes(response: &ContainerInspectResponse) -> BTreeMap<String, String> {
     let volumes = response.mounts.iter().flatten().filter_map(|m| Some((m.name.clone()?, m.driver.clone()?)));
-    volumes.filter(|(name, _)| name.parse::<VolumeName>().is_ok_and(|name| !name.is_anonymous())).collect_map()
+    volumes.filter(|(name, _)| name.parse::<VolumeName>().is_ok_and(|name| !name.is_anonymous())).collect()
 }
 
 fn anonymous_volumes(mounts: Vec<MountPoint>) -> AnonymousVolumes {
     let writable = mounts.into_iter().filter(|m| m.rw != Some(false));
     let volumes = writable.filter_map(|m| Some((m.destination?, m.name?.parse::<VolumeName>().ok()?)));
-    volumes.filter(|(_, name)| name.is_anonymous()).collect_map()
+    volumes.filter(|(_, name)| name.is_anonymous()).collect()
 }
 
 /// True when a listed container mounts the volume writable.
@@ -183,7 +182,7 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
     ContainerSummary {
         id: listed.id.unwrap_or_default(),
         name: name.to_owned(),
-        labels: listed.labels.unwrap_or_default().into_iter().collect_map(),
+        labels: listed.labels.unwrap_or_default().into_iter().collect(),
         phase,
         maybe_unhealthy: listed.status.is_some_and(|s| s.ends_with("(unhealthy)")),
         ports,
@@ -192,7 +191,7 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
 
 /// Converts port bindings, merging the separate IPv4 and IPv6 entries that Docker lists for each host port.
 fn ports(map: PortMap) -> Vec<PortStatus> {
-    let map: BTreeMap<_, _> = map.into_iter().collect_map();
+    let map: BTreeMap<_, _> = map.into_iter().collect();
     let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
     for (key, bindings) in map {
         let (target, protocol) = key.split_once('/').unwrap_or((&key, "tcp"));

@@ -4,7 +4,6 @@
 mod diag;
 
 use crate::{ContainerState, Sockets};
-use compact::Collect;
 use model::Listeners;
 use std::collections::BTreeSet;
 use std::fs;
@@ -91,13 +90,13 @@ fn clients(list: &str) -> BTreeSet<Ipv4Addr> {
         Some((fields.next()?.split_once(':')?.1, fields.next()?.split_once(':')?.0, fields.next()?))
     });
     let listening: BTreeSet<&str> =
-        sockets.clone().filter(|(_, _, state)| *state == TCP_LISTEN).map(|(port, ..)| port).collect_set();
+        sockets.clone().filter(|(_, _, state)| *state == TCP_LISTEN).map(|(port, ..)| port).collect();
     let open = sockets.filter(|(port, _, state)| TCP_OPEN.contains(state) && listening.contains(port));
     open.filter_map(|(_, peer, _)| match parse_address(peer)? {
         IpAddr::V4(peer) => Some(peer),
         IpAddr::V6(_) => None,
     })
-    .collect_set()
+    .collect()
 }
 
 /// Returns whether the socket table `list` has a socket in `state` that is bound to a non-loopback address. The

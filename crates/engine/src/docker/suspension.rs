@@ -6,7 +6,6 @@
 use super::{DockerEngine, Endpoint};
 use crate::{Engine as _, EngineError, Suspension};
 use async_trait::async_trait;
-use compact::Collect;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use seams::Clock as _;
 use seams::real::SystemClock;
@@ -125,7 +124,7 @@ impl Order {
         };
         let mut lines = text.lines();
         let deadline = Duration::from_millis(lines.next().unwrap_or_default().parse().map_err(io::Error::other)?);
-        Ok(Some(Order { deadline, containers: lines.map(str::to_owned).collect_set() }))
+        Ok(Some(Order { deadline, containers: lines.map(str::to_owned).collect() }))
     }
 
     /// Returns the containers, and the deadline as a Unix time.

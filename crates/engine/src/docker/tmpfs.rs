@@ -24,10 +24,10 @@ use crate::EngineError;
 use crate::files::{FileLocation, FileMount, FileSetId, HostFile, HostFiles, check_name, mounts};
 use async_trait::async_trait;
 use bollard::query_parameters::InspectContainerOptions;
-use compact::{Collect, Sort};
 use parking_lot::Mutex;
 use rustix::fs::{CWD, Mode, OFlags, XattrFlags};
 use rustix::mount::{MountFlags, UnmountFlags};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
@@ -144,7 +144,7 @@ impl TmpfsFiles {
             let ([space, owner, "secrets"] | [space, owner, "files", _]) = names?[..] else { return None };
             FileSetId::new(space, owner).ok()
         };
-        for id in sources.iter().filter_map(file_set).collect_set() {
+        for id in sources.iter().filter_map(file_set).collect::<BTreeSet<_>>() {
             set_label(&self.dir(&id), label);
         }
     }
@@ -355,7 +355,7 @@ impl HostFiles for TmpfsFiles {
                 .filter_map(|e| e.ok()?.file_name().into_string().ok())
                 .filter(|n| check_name(n).is_ok())
                 .collect();
-            owners.sort_compact();
+            owners.sort();
             Ok(owners)
         })
         .await

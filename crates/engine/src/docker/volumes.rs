@@ -30,7 +30,6 @@ use crate::{
 use async_trait::async_trait;
 use bollard::models::{ContainerSummary as Listed, MountPoint, Volume, VolumeCreateRequest};
 use bollard::query_parameters as query;
-use compact::Collect;
 use model::{BackupPoint, DirectoryStep, Download, Expiry, NewPoint, SavedPoint, VolumeResponse};
 use model::{CopyPass, VolumeFailure, VolumeName};
 use restic::Restic;
@@ -184,19 +183,14 @@ impl DockerEngine {
 
 /// Returns the host directory that a user has bound as this volume.
 fn bound_dir(volume: &Volume) -> Option<String> {
-    let options = volume.options.clone().into_iter().collect_map();
+    let options = volume.options.clone().into_iter().collect::<BTreeMap<_, _>>();
     model::Mount::bound_directory(&volume.driver, &options).filter(|_| adopted_dir(volume).is_none()).map(str::to_owned)
 }
 
 fn state_of(volume: Volume) -> VolumeState {
     let is_adopted = adopted_dir(&volume).is_some();
     let unsupported = unsupported(&volume).filter(|_| !is_adopted);
-    VolumeState {
-        unsupported,
-        is_adopted,
-        directory: bound_dir(&volume),
-        labels: volume.labels.into_iter().collect_map(),
-    }
+    VolumeState { unsupported, is_adopted, directory: bound_dir(&volume), labels: volume.labels.into_iter().collect() }
 }
 
 /// Returns the adopted directory that the volume binds. The label alone proves nothing, because a user can set it.
@@ -214,7 +208,8 @@ fn host_dir(volume: &Volume) -> Option<PathBuf> {
     if unsupported(volume).is_none() {
         return Some(PathBuf::from(&volume.mountpoint));
     }
-    model::Mount::bound_directory(&volume.driver, &volume.options.clone().into_iter().collect_map()).map(PathBuf::from)
+    model::Mount::bound_directory(&volume.driver, &volume.options.clone().into_iter().collect::<BTreeMap<_, _>>())
+        .map(PathBuf::from)
 }
 
 fn restic(access: RepositoryAccess<'_>) -> Restic {

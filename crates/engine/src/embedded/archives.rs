@@ -23,7 +23,7 @@ pub(super) struct FileTree(BTreeMap<Vec<String>, Option<Bytes>>);
 
 impl Default for FileTree {
     fn default() -> FileTree {
-        FileTree(compact::map([(Vec::new(), None), (components("/tmp"), None)]))
+        FileTree(BTreeMap::from([(Vec::new(), None), (components("/tmp"), None)]))
     }
 }
 

@@ -1,6 +1,5 @@
 //! In-memory backup repositories for the embedded engine.
 
-use compact::Collect;
 use model::{BackupInfo, BackupRepository, RepositoryProbe, VolumeFailure, VolumeName};
 use model::{BackupPoint, Expiry, NewPoint, PointLabel};
 use parking_lot::Mutex;
@@ -139,7 +138,8 @@ impl BackupStorage {
 fn point_of(backups: &[StoredBackup]) -> BackupPoint {
     let Some(first) = backups.first() else { return BackupPoint::default() };
     let info = BackupInfo { bytes: backups.iter().map(|backup| backup.info.bytes).sum(), ..first.info.clone() };
-    let volumes = backups.iter().map(|backup| (backup.volume.clone(), (backup.info.bytes, 0))).collect_map();
+    let volumes =
+        backups.iter().map(|backup| (backup.volume.clone(), (backup.info.bytes, 0))).collect::<BTreeMap<_, _>>();
     BackupPoint { info, volumes, label: first.label.clone() }
 }
 

@@ -7,7 +7,6 @@ use crate::{
     NetworkEndpoint, NewContainer,
 };
 use bytes::Bytes;
-use compact::{Collect, Sort};
 use model::{MountKind, PortStatus};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -109,7 +108,7 @@ impl Containers {
         }
         let writable = new.spec.mounts.iter().filter(|m| m.kind == MountKind::Volume && !m.read_only);
         let volumes = writable.filter_map(|m| Some((m.target.clone(), m.source.parse::<model::VolumeName>().ok()?)));
-        let anonymous_volumes = volumes.filter(|(_, name)| name.is_anonymous()).collect_map();
+        let anonymous_volumes = volumes.filter(|(_, name)| name.is_anonymous()).collect::<BTreeMap<_, _>>();
         let state =
             ContainerState { id: id.clone(), name, labels, stop_grace, anonymous_volumes, ..ContainerState::default() };
         let record =
@@ -280,7 +279,7 @@ impl Containers {
     /// Returns all containers, sorted by name.
     pub(crate) fn all(&self, _now: Duration) -> Vec<ContainerState> {
         let mut all: Vec<ContainerState> = self.by_id.values().map(|r| r.state.clone()).collect();
-        all.sort_compact_by(|a, b| a.name.cmp(&b.name));
+        all.sort_by(|a, b| a.name.cmp(&b.name));
         all
     }
 
@@ -317,7 +316,7 @@ impl Containers {
             list.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect()
         };
         let labels = names("labels").into_iter().filter_map(|name| record.state.labels.get_key_value(&name));
-        let mut details: BTreeMap<String, String> = labels.map(|(k, v)| (k.clone(), v.clone())).collect_map();
+        let mut details: BTreeMap<String, String> = labels.map(|(k, v)| (k.clone(), v.clone())).collect();
         let selected = names("env");
         let env = record.new.spec.env.iter().filter_map(|e| e.split_once('='));
         details.extend(env.filter(|(k, _)| selected.iter().any(|w| w == k)).map(|(k, v)| (k.to_owned(), v.to_owned())));

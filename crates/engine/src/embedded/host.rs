@@ -8,7 +8,6 @@ use super::{EmbeddedEngine, summary};
 use crate::host::DIRECTORY_LABEL;
 use crate::{EngineError, ForeignSettings, ForeignSummary, Host, NewContainer, VolumePlace};
 use async_trait::async_trait;
-use compact::Collect;
 use model::{
     ComposeMember, ForeignContainer, ForeignImage, ForeignMount, FoundData, Mount, MountKind, VolumeFailure, VolumeName,
 };
@@ -173,7 +172,7 @@ impl Host for EmbeddedEngine {
             };
             Some((path.clone(), FoundData { has_data: !writes.is_empty(), ..FoundData::default() }))
         });
-        found.collect_map()
+        found.collect()
     }
 
     /// There are no symbolic links.

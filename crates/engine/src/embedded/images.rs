@@ -6,7 +6,6 @@ use super::{EmbeddedEngine, State, engine_stopped};
 use crate::{DiskSpace, EngineError, ImageState, Images};
 use async_trait::async_trait;
 use bytes::Bytes;
-use compact::Collect;
 use futures::StreamExt as _;
 use futures::channel::mpsc::Receiver;
 use model::{Digest, ImageAccess, image_key};
@@ -52,7 +51,8 @@ impl EmbeddedEngine {
 
     /// Returns the references of all images, sorted.
     pub fn image_references(&self) -> Vec<String> {
-        let all: BTreeSet<String> = self.inner.with(|s, _| s.images.by_id.values().flatten().cloned().collect_set());
+        let all: BTreeSet<String> =
+            self.inner.with(|s, _| s.images.by_id.values().flatten().cloned().collect::<BTreeSet<_>>());
         all.into_iter().collect()
     }
 

@@ -20,7 +20,6 @@ use crate::{
     VolumeWork, Volumes,
 };
 use async_trait::async_trait;
-use compact::Collect;
 use seams::BoxStream;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -194,7 +193,7 @@ impl EmbeddedEngine {
                 s.containers.all(now).into_iter().partition(|c| c.phase == ContainerPhase::Running);
             stopped.iter().for_each(|container| s.containers.remove(&container.id, now));
             let mounts = running.iter().filter_map(|c| s.containers.created(&c.id)).flat_map(|c| &c.spec.mounts);
-            let used: BTreeSet<&String> = mounts.map(|mount| &mount.source).collect_set();
+            let used: BTreeSet<&String> = mounts.map(|mount| &mount.source).collect();
             s.volumes
                 .by_name
                 .retain(|name, record| used.contains(name) || record.keepers.values().any(|is_running| *is_running));

@@ -3,9 +3,8 @@
 
 use super::denial::Denial;
 use super::ownership::{Scope, stack_in};
-use compact::Collect;
 use model::{Cluster, CopiedData, CopyPhase, Grant, GrantedName, NamePattern, StackCopy, VolumeName};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use store::ObjectId;
 
 impl Scope<'_> {
@@ -30,8 +29,8 @@ impl Scope<'_> {
 
     /// Checks that the volume `name` of a copy of `source` may start with the data of the volume `from`.
     pub(crate) fn check_origin(&self, source: &str, name: &VolumeName, from: &VolumeName) -> Result<(), Denial> {
-        let stacks: BTreeSet<NamePattern> = source.parse::<NamePattern>().into_iter().collect_set();
-        let of_source = Grant { names: compact::map([(GrantedName::Stack, stacks)]), ..Grant::default() };
+        let stacks: BTreeSet<NamePattern> = source.parse::<NamePattern>().into_iter().collect();
+        let of_source = Grant { names: BTreeMap::from([(GrantedName::Stack, stacks)]), ..Grant::default() };
         let is_of_source = Scope::new(self.state, &of_source).may_mount(from) || self.is_used_only_by(source, from);
         if is_of_source || self.may_mount(from) {
             return Ok(());
@@ -57,7 +56,7 @@ impl Scope<'_> {
             return Err(Denial::needs_admin("delete the record of a stack copy"));
         }
         let expired = self.state.cluster().into_iter().flat_map(|cluster| &cluster.expired_copies);
-        let (before, after) = (expired.collect_set(), new.expired_copies.iter().collect_set());
+        let (before, after) = (expired.collect::<BTreeSet<_>>(), new.expired_copies.iter().collect::<BTreeSet<_>>());
         before.symmetric_difference(&after).try_for_each(|stack| self.check_copy(stack, ""))?;
         for (stack, copy) in &new.stack_copies {
             let before = old.and_then(|old| old.get(stack));

@@ -5,7 +5,6 @@
 //! have the same name. In doubt, a name does not belong to the grant.
 
 use super::denial::Denial;
-use compact::Collect;
 use model::{
     Dependency, DependencyKind, Grant, GrantedName, ImageReference, NamePattern, STACK_LABEL, ServiceName, StackCopy,
     Task, VolumeName,
@@ -106,7 +105,7 @@ impl<'a> Scope<'a> {
         self.stacks.get_or_init(|| {
             let grants = self.state.cluster().into_iter().flat_map(|cluster| cluster.security.access.values());
             let granted = grants.flat_map(|grant| grant.patterns(GrantedName::Stack)).map(NamePattern::as_str);
-            self.state.services().map(|service| stack_in(&service.spec.labels)).chain(granted).collect_set()
+            self.state.services().map(|service| stack_in(&service.spec.labels)).chain(granted).collect::<BTreeSet<_>>()
         })
     }
 
@@ -240,10 +239,12 @@ impl<'a> Scope<'a> {
         let foreign = || {
             let services = self.state.services().filter(|service| !self.owns(&service.spec.labels));
             let tags = self.state.images().flat_map(|image| &image.tags);
-            let pushed: BTreeSet<String> = tags.map(|tag| image_name(tag)).collect_set();
+            let pushed: BTreeSet<String> = tags.map(|tag| image_name(tag)).collect();
             let containers = services.filter_map(|service| service.spec.task.container());
             let used = containers.map(|container| (image_name(&container.image), container.is_image_pushed));
-            used.filter(|(name, is_pushed)| *is_pushed || !pushed.contains(name)).map(|(name, _)| name).collect_set()
+            used.filter(|(name, is_pushed)| *is_pushed || !pushed.contains(name))
+                .map(|(name, _)| name)
+                .collect::<BTreeSet<_>>()
         };
         self.grant.allows(GrantedName::Image, &name)
             || !name.contains('/')

@@ -8,7 +8,6 @@ mod labels;
 mod tests;
 
 use super::denial::Denial;
-use compact::Collect;
 use control::http_routes::traefik_labels::Label;
 use control::http_routes::traefik_names::{Names, default_name};
 use labels::{Need, need};
@@ -97,7 +96,7 @@ fn check_secret(state: &Snapshot, grant: &Grant, stack: &str, label: &Label<'_>,
 
 /// Checks that each router has a rule, and that no proxy reads the rule in another syntax.
 fn check_routers(labels: &[Label<'_>]) -> Result<(), Denial> {
-    let keys: BTreeSet<&str> = labels.iter().map(|label| label.key.as_str()).collect_set();
+    let keys: BTreeSet<&str> = labels.iter().map(|label| label.key.as_str()).collect();
     for label in labels {
         let Some((protocol, "routers", name, _)) = label.object() else { continue };
         // `traefik.tcp.routers.frontend.rule` is also the rule of a Traefik 1 segment named `tcp.routers`.

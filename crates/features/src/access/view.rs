@@ -2,7 +2,6 @@
 //! lookups and messages cannot contain anything else.
 
 use super::ownership::{Scope, image_name};
-use compact::Collect;
 use model::{Cluster, Dependency, GrantedName, Image, Network, UpdateBy};
 use std::collections::BTreeSet;
 use store::{Kind, Object, Snapshot};
@@ -56,7 +55,7 @@ impl Scope<'_> {
             // Stacks that build the same image share its record.
             let is_shown =
                 |tag: &&String| self.owns_image(tag) || used.contains(&image.id) && names.contains(&image_name(tag));
-            let tags: BTreeSet<String> = image.tags.iter().filter(is_shown).cloned().collect_set();
+            let tags: BTreeSet<String> = image.tags.iter().filter(is_shown).cloned().collect();
             if used.contains(&image.id) || !tags.is_empty() {
                 objects.push(Image { tags, ..Image::clone(image) }.into());
             }

@@ -6,7 +6,6 @@
 
 use super::denial::Denial;
 use super::ownership::Scope;
-use compact::Collect;
 use control::backup_settings::{RESTORE_AFTER_LABEL, ServiceBackup};
 use model::{OnNodeLoss, STACK_LABEL, Service, ServiceName, ServiceSpec, VolumeName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +48,8 @@ impl<'a> Version<'a> {
         let service = Service { spec: spec.clone(), ..service.clone() };
         let has_slots = service.local_mounts(1).any(|mount| mount.per_slot);
         let slots = spec.replicas().filter(|_| has_slots).unwrap_or(1).clamp(1, SLOTS_MAX);
-        let volumes = (1..=slots).flat_map(|slot| service.local_mounts(slot)).map(|mount| mount.name).collect_set();
+        let volumes =
+            (1..=slots).flat_map(|slot| service.local_mounts(slot)).map(|mount| mount.name).collect::<BTreeSet<_>>();
         Version { spec, volumes }
     }
 }

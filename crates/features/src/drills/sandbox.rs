@@ -136,7 +136,7 @@ pub(super) fn derive(
         sysctls,
         cap_add,
         host_access: HostAccess { shm_size_bytes: host_access.shm_size_bytes, ..HostAccess::default() },
-        labels: compact::map([in_stack.clone()]),
+        labels: BTreeMap::from([in_stack.clone()]),
         dns: None,
         stop_grace_period: Some(SECOND),
         oom_score_adj: OOM_SCORE_ADJ_MAX,
@@ -155,7 +155,7 @@ pub(super) fn derive(
     let spec = ServiceSpec {
         name: service_name(copy).ok_or_else(|| format!("invalid stack name {copy}"))?,
         // With the policy `start-empty`, the task could pass on another node without the restored data.
-        labels: compact::map([in_stack, (OnNodeLoss::LABEL.to_owned(), "wait".to_owned())]),
+        labels: BTreeMap::from([in_stack, (OnNodeLoss::LABEL.to_owned(), "wait".to_owned())]),
         task: Arc::new(task),
         mode: Mode::Replicated { replicas: 1 },
         update: None,
@@ -236,7 +236,7 @@ fn isolate(own: Vec<Mount>, copy: &str, volumes: &BTreeMap<VolumeName, VolumeNam
             // The options of a driver can name the original's directory.
             (MountKind::Volume, Some(temporary)) => mounts.push(Mount {
                 source: temporary.to_string(),
-                volume_labels: compact::map([(StackCopy::VOLUME_LABEL.to_owned(), copy.to_owned())]),
+                volume_labels: BTreeMap::from([(StackCopy::VOLUME_LABEL.to_owned(), copy.to_owned())]),
                 volume_driver: String::new(),
                 volume_driver_opts: BTreeMap::new(),
                 ..mount

@@ -5,7 +5,6 @@ use super::sandbox::{self, Sandbox};
 use super::subject::{self, Subject};
 use super::verdict::{CHECK_GRACE, RESTORE_TIMEOUT, failure};
 use crate::volume_operations::records;
-use compact::Sort;
 use control::InjectedBugs;
 use control::backup_settings::credentials;
 use control::orchestrator::data_versions::check_references;
@@ -95,7 +94,7 @@ pub(super) fn next(
         }
     });
     let mut due: Vec<_> = due.collect();
-    due.sort_compact_by_key(|(order, _)| *order);
+    due.sort_by_key(|(order, _)| *order);
     for (_, volume) in due {
         let Some(subject) = Subject::of(snapshot, volume) else {
             return Some(not_started(snapshot, volume, &no_service(&volume.id), now));

@@ -1,7 +1,6 @@
 //! Selects the service that a volume's drill starts, and tells whether the drills are succeeding on schedule.
 
 use crate::backup_health::BackupHealth;
-use compact::Collect;
 use control::backup_settings::{BackupSchedule, DrillSettings, ServiceBackup, VERIFY_COMMAND_LABEL};
 use control::volume_moves::group::{User, current_copies, users};
 use model::{NodeId, Service, Timestamp, Volume, VolumeName};
@@ -69,7 +68,7 @@ impl<'a> Subject<'a> {
             snapshot.volume(name).is_some_and(|volume| current_copies(volume).any(|copy| copy.node == self.node))
         };
         let pinned = self.service.local_mounts(self.slot).filter(|mount| mount.is_pinned_in(self.service));
-        pinned.map(|mount| mount.name).filter(is_recorded).collect_set()
+        pinned.map(|mount| mount.name).filter(is_recorded).collect()
     }
 }
 

@@ -12,7 +12,6 @@ pub use parted::ChangeQuestion;
 use super::mounts::ServiceMounts;
 use super::{Adoption, Findings, Refusal, Search};
 use crate::data_gate::release_advice;
-use compact::{Collect, Sort};
 use control::volume_location::{Evidence, node_name, observe};
 use model::{ComposeMember, CopyOrigin, ForeignContainer, FoundData, NodeId, Service, Timestamp, Volume, VolumeName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,9 +67,7 @@ impl Search<'_> {
         decision.choose_parted(unchanged);
         // A service with constraints chooses the node for the others that share its data.
         let mut services: Vec<&ServiceMounts<'_>> = self.services.iter().collect();
-        services.sort_compact_by_key(|own| {
-            own.service.spec.task.placement.as_ref().is_none_or(|p| p.constraints.is_empty())
-        });
+        services.sort_by_key(|own| own.service.spec.task.placement.as_ref().is_none_or(|p| p.constraints.is_empty()));
         services.into_iter().for_each(|own| decision.decide_service(own));
         decision.check_silent_nodes();
         decision.check_missing_services();
@@ -101,7 +98,7 @@ impl<'a> Decision<'a> {
     /// Returns a phrase such as "nodes a, b".
     fn names<'n>(&self, nodes: impl IntoIterator<Item = &'n NodeId>) -> String {
         let names: BTreeSet<String> =
-            nodes.into_iter().map(|id| node_name(self.search.before, id).to_owned()).collect_set();
+            nodes.into_iter().map(|id| node_name(self.search.before, id).to_owned()).collect();
         let (noun, more) =
             (if names.len() == 1 { "node" } else { "nodes" }, if names.len() > NAMES_MAX { " and others" } else { "" });
         format!("{noun} {}{more}", Vec::from_iter(names.into_iter().take(NAMES_MAX)).join(", "))
@@ -182,7 +179,7 @@ impl<'a> Decision<'a> {
             self.check_one_node(&service);
         }
         let used: BTreeSet<&str> =
-            own.service.specs().flat_map(|spec| spec.task.mounts()).map(|mount| mount.source.as_str()).collect_set();
+            own.service.specs().flat_map(|spec| spec.task.mounts()).map(|mount| mount.source.as_str()).collect();
         service.progress.data.paths.retain(|path, _| used.contains(path.as_str()));
         // The data that an older service already shares with a container is shared on purpose.
         let is_new = self.search.before.service(&service.id).is_none();
@@ -227,7 +224,7 @@ impl<'a> Decision<'a> {
         let (spec, paths) = (&service.spec.task, &service.progress.data.paths);
         let volumes = service.local_mounts(1).filter_map(|mount| {
             let node = self.volume_node(service, &mount.name)?;
-            Some((format!("volume {}", mount.name), compact::set([node])))
+            Some((format!("volume {}", mount.name), BTreeSet::from([node])))
         });
         let files = spec.bind_sources().filter_map(|path| Some((path, paths.get(path)?)));
         let files = files.filter(|(_, at)| !(at.with_data.is_empty() || at.is_shared && at.lacking.is_empty()));

@@ -1,8 +1,7 @@
 //! Selects the mounts of a changed service for which the nodes must be searched.
 
-use compact::Collect;
 use model::{Mount, MountKind, STACK_LABEL, Service, VolumeName};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
 
 /// The number of a service's slots whose own volumes are searched for.
@@ -117,7 +116,7 @@ impl<'a> ServiceMounts<'a> {
         }
         let is_moved = old.is_some_and(|old| old.spec.task.placement != spec.placement);
         let has_new_tasks = old.is_some_and(|old| old.spec.task != *spec);
-        let paths = spec.bind_sources().filter(|_| is_admin).collect_set().into_iter().filter_map(|path| {
+        let paths = spec.bind_sources().filter(|_| is_admin).collect::<BTreeSet<_>>().into_iter().filter_map(|path| {
             let is_written = spec.data_binds().any(|own| own == path);
             let is_new = !old.filter(|_| has_run).is_some_and(|old| match is_written {
                 true => old.spec.task.data_binds().any(|own| own == path),

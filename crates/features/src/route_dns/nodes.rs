@@ -2,7 +2,6 @@
 
 use super::addresses::{label, public_addresses};
 use super::store_state;
-use compact::{Collect, Sort};
 use model::{
     AddressClaim, Availability, ClusterPolicy, DnsNode, DnsPhase, Node, NodeId, NodeState, PublishedName,
     RouteDnsPolicy, RouteDnsState, Timestamp, is_private_address,
@@ -176,7 +175,7 @@ fn assess<'a>(snapshot: &'a Snapshot, policy: &ClusterPolicy, lost: &BTreeSet<No
             NodeState::Ready | NodeState::Unknown | NodeState::Disconnected => Health::Unconfirmed,
         }
     };
-    route_nodes.into_iter().map(|(node, addresses)| (&node.id, (health(node, &addresses), addresses))).collect_map()
+    route_nodes.into_iter().map(|(node, addresses)| (&node.id, (health(node, &addresses), addresses))).collect()
 }
 
 /// Ends the selection or the wait of the nodes that are no longer healthy.
@@ -202,7 +201,7 @@ fn deselect(state: &mut RouteDnsState, assessed: &Assessments<'_>, now: Timestam
 fn admit(state: &mut RouteDnsState, policy: &RouteDnsPolicy, assessed: &Assessments<'_>, now: Timestamp) {
     let claims = active_names(state, policy).flat_map(|name| &name.claims);
     let kept: BTreeSet<IpAddr> =
-        claims.filter(|(_, claim)| **claim == AddressClaim::Wanted).map(|(address, _)| *address).collect_set();
+        claims.filter(|(_, claim)| **claim == AddressClaim::Wanted).map(|(address, _)| *address).collect();
     let mut free = SELECTED_MAX.saturating_sub(state.nodes.values().filter(|entry| has_slot(entry)).count());
     for (&id, (_, addresses)) in assessed.iter().filter(|(_, (health, _))| *health == Health::Serving) {
         if free > 0 && !state.nodes.get(id).is_some_and(has_slot) {
@@ -214,7 +213,7 @@ fn admit(state: &mut RouteDnsState, policy: &RouteDnsPolicy, assessed: &Assessme
             state.nodes.insert(id.clone(), DnsNode { phase, since: now, failures, addresses: BTreeSet::new() });
         }
         if let Some(entry) = state.nodes.get_mut(id).filter(|entry| has_slot(entry)) {
-            entry.addresses = addresses.iter().copied().collect_set();
+            entry.addresses = addresses.iter().copied().collect();
         }
     }
 }
@@ -223,7 +222,7 @@ fn admit(state: &mut RouteDnsState, policy: &RouteDnsPolicy, assessed: &Assessme
 fn select(state: &mut RouteDnsState, assessed: &Assessments<'_>, now: Timestamp) {
     let is_serving = |id: &NodeId| assessed.get(id).is_some_and(|(health, _)| *health == Health::Serving);
     let serving = state.nodes.iter().filter(|(id, entry)| entry.phase == DnsPhase::Selected && is_serving(id));
-    let families: BTreeSet<bool> = serving.flat_map(|(_, entry)| &entry.addresses).map(IpAddr::is_ipv4).collect_set();
+    let families: BTreeSet<bool> = serving.flat_map(|(_, entry)| &entry.addresses).map(IpAddr::is_ipv4).collect();
     for entry in state.nodes.values_mut().filter(|entry| entry.phase == DnsPhase::Waiting) {
         // IPv6 clients can usually fall back to IPv4, so a node's IPv6 address alone does not make it indispensable.
         let is_needed = families.is_empty() || !families.contains(&true) && entry.addresses.iter().any(IpAddr::is_ipv4);
@@ -278,9 +277,9 @@ fn prune_names(state: &mut RouteDnsState, policy: Option<&RouteDnsPolicy>) {
         name.foreign.clear();
     }
     inactive.retain(|(_, name)| !name.claims.is_empty());
-    inactive.sort_compact_by_key(|(_, name)| Reverse(name.changed_at));
+    inactive.sort_by_key(|(_, name)| Reverse(name.changed_at));
     inactive.truncate(INACTIVE_NAMES_MAX);
-    state.names = active.into_iter().chain(inactive).collect_map();
+    state.names = active.into_iter().chain(inactive).collect();
 }
 
 fn active_names<'a>(state: &'a RouteDnsState, policy: &'a RouteDnsPolicy) -> impl Iterator<Item = &'a PublishedName> {

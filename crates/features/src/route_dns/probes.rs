@@ -4,7 +4,6 @@
 //! stand for all tasks on their node, because a path to a task is a path between two nodes.
 
 use super::nodes::candidates;
-use compact::{Collect, Sort};
 use control::allocator::endpoint::ingress;
 use control::routing::WEB_PORTS;
 use model::{NodeId, NodeState, ProxyProbe, ServiceId, TaskState};
@@ -47,11 +46,11 @@ pub fn probed_proxies(snapshot: &Snapshot) -> ProbedProxies {
     };
     let (state, policy) = (&cluster.route_dns, &cluster.spec.policy);
     let mut all = candidates(snapshot, policy);
-    all.sort_compact_by_key(|(id, _)| !state.nodes.contains_key(*id) && !state.faults.contains_key(*id));
+    all.sort_by_key(|(id, _)| !state.nodes.contains_key(*id) && !state.faults.contains_key(*id));
     // A loopback address would lead each node to itself.
     let is_probed = |address: &IpAddr| policy.route_dns.is_some() && !address.is_loopback();
     let all = all.into_iter().take(PROXIES_MAX);
-    all.map(|(id, addresses)| (id.clone(), addresses.into_iter().filter(is_probed).collect_set())).collect_map()
+    all.map(|(id, addresses)| (id.clone(), addresses.into_iter().filter(is_probed).collect::<BTreeSet<_>>())).collect()
 }
 
 /// Plans a round for the result of [`probed_proxies`].
@@ -61,7 +60,7 @@ pub fn plan_probes(snapshot: &Snapshot, proxies: ProbedProxies) -> ProbeRound {
     if !round.proxies.is_empty() {
         round.choose_tasks(snapshot);
     }
-    let tasks: BTreeSet<IpAddr> = round.hosts.values().flatten().copied().collect_set();
+    let tasks: BTreeSet<IpAddr> = round.hosts.values().flatten().copied().collect();
     for (index, (id, own)) in round.proxies.iter().enumerate() {
         let neighbors = round.proxies.values().cycle().skip(index + 1).take(OBSERVERS);
         let proxies = web_ports(neighbors.flatten().filter(|address| !own.contains(*address)));
@@ -87,7 +86,7 @@ pub fn plan_probes(snapshot: &Snapshot, proxies: ProbedProxies) -> ProbeRound {
 
 /// Adds the ports that visitors use. A DNS record cannot send them to a daemon's custom ports.
 fn web_ports<'a>(addresses: impl Iterator<Item = &'a IpAddr>) -> BTreeSet<SocketAddr> {
-    addresses.flat_map(|address| WEB_PORTS.map(|port| SocketAddr::new(*address, port))).collect_set()
+    addresses.flat_map(|address| WEB_PORTS.map(|port| SocketAddr::new(*address, port))).collect()
 }
 
 impl ProbeRound {
@@ -100,7 +99,7 @@ impl ProbeRound {
         let routed = snapshot.services().filter(|service| service.spec.has_routes());
         let (copies, others): (Vec<_>, Vec<_>) = routed.partition(|service| snapshot.is_of_stack_copy(service));
         if !others.is_empty() {
-            self.nonvoting = copies.iter().map(|service| service.id.clone()).collect_set();
+            self.nonvoting = copies.iter().map(|service| service.id.clone()).collect();
         }
         for service in others.into_iter().chain(copies) {
             let tasks = snapshot.tasks_of_service(&service.id);

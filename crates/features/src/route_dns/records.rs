@@ -4,7 +4,6 @@
 //! record. It claims only addresses that have no record, and removes only claimed addresses.
 
 use super::store_state;
-use compact::Collect;
 use control::InjectedBugs;
 use model::{AddressClaim, DnsPhase, PublishedName, RouteDnsState, Timestamp};
 use std::collections::BTreeSet;
@@ -49,7 +48,7 @@ pub fn wanted_addresses(state: &RouteDnsState) -> Option<BTreeSet<IpAddr>> {
     let addresses = |phase: DnsPhase| {
         state.nodes.values().filter(move |node| node.phase == phase).flat_map(|node| &node.addresses).copied()
     };
-    let mut wanted: BTreeSet<IpAddr> = addresses(DnsPhase::Selected).collect_set();
+    let mut wanted: BTreeSet<IpAddr> = addresses(DnsPhase::Selected).collect();
     if wanted.is_empty() {
         return None;
     }
@@ -121,7 +120,7 @@ pub fn confirm(snapshot: &Snapshot, name: &str, change: &RecordChange, now: Time
     for (_, claim) in published.claims.iter_mut().filter(|(address, _)| change.remove.contains(*address)) {
         *claim = AddressClaim::Removed(now);
     }
-    let records = published.foreign.union(&change.keep).copied().collect_set();
+    let records = published.foreign.union(&change.keep).copied().collect::<BTreeSet<_>>();
     observe(published, &records, now);
     if let Some(longer) = published.ttl.filter(|ttl| *ttl > change.ttl) {
         let remaining = published.earlier_ttl.map_or(Duration::ZERO, |(at, ttl)| ttl.saturating_sub(now.since(at)));
@@ -154,14 +153,14 @@ pub fn record_failure(
 }
 
 fn claimed(published: &PublishedName, kind: AddressClaim) -> BTreeSet<IpAddr> {
-    published.claims.iter().filter(|(_, claim)| **claim == kind).map(|(address, _)| *address).collect_set()
+    published.claims.iter().filter(|(_, claim)| **claim == kind).map(|(address, _)| *address).collect()
 }
 
 /// Divides the records into the swarm's own and the foreign ones.
 fn observe(published: &mut PublishedName, records: &BTreeSet<IpAddr>, now: Timestamp) {
     let (own, foreign): (BTreeSet<IpAddr>, BTreeSet<IpAddr>) =
         records.iter().copied().partition(|address| published.claims.contains_key(address));
-    published.foreign = foreign.into_iter().take(ADDRESSES_MAX).collect_set();
+    published.foreign = foreign.into_iter().take(ADDRESSES_MAX).collect();
     if published.addresses != own {
         (published.addresses, published.changed_at) = (own, Some(now));
     }

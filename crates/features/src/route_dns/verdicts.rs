@@ -6,7 +6,6 @@
 use super::addresses::public_addresses;
 use super::probes::ProbeRound;
 use super::store_state;
-use compact::Collect;
 use control::routing::WEB_PORTS;
 use model::{FaultEffect, NodeId, ProxyFault, ProxyProbeReport, RouteDnsState, ServiceId, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,11 +121,11 @@ impl<'a> Evidence<'a> {
             if !request.tasks.is_empty() {
                 let answers = |host| round.hosts.get(host).is_some_and(|tasks| !tasks.is_disjoint(&report.tasks));
                 let services = round.services.iter().filter(|(_, hosts)| hosts.iter().any(answers));
-                let services: BTreeSet<&ServiceId> = services.map(|(service, _)| service).collect_set();
+                let services: BTreeSet<&ServiceId> = services.map(|(service, _)| service).collect();
                 working.extend(services.iter().copied());
                 if round.proxies.contains_key(id) {
                     let voting = services.iter().copied().filter(|service| !round.nonvoting.contains(*service));
-                    votes.insert(id, voting.collect_set());
+                    votes.insert(id, voting.collect::<BTreeSet<_>>());
                     served.insert(id, services);
                 }
             }
@@ -140,7 +139,7 @@ impl<'a> Evidence<'a> {
             let faults = addresses.iter().flat_map(|address| self.address_faults(*address));
             Some((id, faults.max_by_key(ProxyFault::effect)?))
         };
-        let mut faults: BTreeMap<_, _> = self.round.proxies.iter().filter_map(of_addresses).collect_map();
+        let mut faults: BTreeMap<_, _> = self.round.proxies.iter().filter_map(of_addresses).collect();
         // If every proxy has lost an address, those that have another one must keep the names alive.
         if self.round.proxies.keys().all(|id| faults.get(id).is_some_and(ProxyFault::is_address_lost)) {
             for (id, fault) in &mut faults {
@@ -155,12 +154,11 @@ impl<'a> Evidence<'a> {
             }
         }
         let gets_visitors = |id: &NodeId| !faults.get(id).is_some_and(ProxyFault::is_address_lost) && !self.is_lost(id);
-        let rivals: BTreeSet<_> =
-            self.votes.iter().filter(|(id, _)| gets_visitors(id)).map(|(_, own)| own).collect_set();
+        let rivals: BTreeSet<_> = self.votes.iter().filter(|(id, _)| gets_visitors(id)).map(|(_, own)| own).collect();
         for (id, own) in &self.served {
             let (nonvoting, voting): (Vec<&ServiceId>, Vec<&ServiceId>) =
                 self.working.difference(own).partition(|service| self.round.nonvoting.contains(**service));
-            let services: BTreeSet<_> = voting.into_iter().chain(nonvoting).take(SERVICES_MAX).cloned().collect_set();
+            let services: BTreeSet<_> = voting.into_iter().chain(nonvoting).take(SERVICES_MAX).cloned().collect();
             if !services.is_empty() {
                 let is_outdone = rivals.iter().any(|rival| self.outdoes(rival, &self.votes[id]));
                 let fault = ProxyFault::MissesTasks { services, is_outdone };
@@ -226,9 +224,9 @@ impl<'a> Evidence<'a> {
 
     /// Adds the round's successes to the history, and forgets the addresses that DNS failover no longer follows.
     fn remember(&self, snapshot: &Snapshot, state: &mut RouteDnsState) {
-        let current: BTreeSet<IpAddr> = self.round.proxies.values().flatten().copied().collect_set();
+        let current: BTreeSet<IpAddr> = self.round.proxies.values().flatten().copied().collect();
         let followed = state.nodes.keys().filter_map(|id| snapshot.node(id)).flat_map(|node| public_addresses(node));
-        let followed: BTreeSet<IpAddr> = followed.collect_set();
+        let followed: BTreeSet<IpAddr> = followed.collect();
         state.history.retain(|address, _| current.contains(address) || followed.contains(address));
         for address in current {
             let mut history = state.history.remove(&address).unwrap_or_default();

@@ -6,7 +6,6 @@ use super::{mounts, search};
 use crate::volume_operations::{
     RestoreOptions, Started, start_backup_for_copy, start_restore_with, stopped_by_backup_for_copy,
 };
-use compact::Collect;
 use control::backup_settings::{MethodChoice, ServiceBackup};
 use control::change::stack_copy::{is_in_stack, require_new_volume};
 use control::eligibility::is_down;
@@ -50,7 +49,7 @@ pub(super) fn next_step(pass: &Pass<'_>) -> Step {
 pub fn stopped_services(snapshot: &Snapshot, copy: &StackCopy) -> BTreeSet<ServiceName> {
     let waiting = copy.volumes.values().filter(|volume| matches!(volume.data, CopiedData::AwaitingBackup(_)));
     let origins = waiting.filter_map(|volume| volume.from.as_ref());
-    origins.flat_map(|from| stopped_by_backup_for_copy(snapshot, from)).collect_set()
+    origins.flat_map(|from| stopped_by_backup_for_copy(snapshot, from)).collect()
 }
 
 /// Advances the volumes whose operation has ended.

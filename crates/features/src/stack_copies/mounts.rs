@@ -1,6 +1,5 @@
 //! Finds the volumes that the services of a copy mount, and the volumes of the source that correspond to them.
 
-use compact::Collect;
 use control::change::stack_copy::is_in_stack;
 use model::{Service, StackCopies, StackCopy, VolumeName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +55,7 @@ pub(super) fn origins(snapshot: &Snapshot, stack: &str, source: &str) -> BTreeMa
     for service in services(snapshot, stack) {
         for slot in slots(service) {
             let mounted = originals.iter().flat_map(|original| original.local_mounts(slot));
-            let mounted: BTreeSet<VolumeName> = mounted.map(|mount| mount.name).collect_set();
+            let mounted: BTreeSet<VolumeName> = mounted.map(|mount| mount.name).collect();
             for own in service.local_mounts(slot).filter(|own| StackCopy::is_own_name(stack, own.name.as_str())) {
                 let is_copied = !source.is_empty() && own.is_pinned_in(service);
                 let from = original_name(stack, source, own.name.as_str(), &mounted);
@@ -113,10 +112,10 @@ pub(super) fn linked(snapshot: &Snapshot, stack: &str, name: &VolumeName) -> BTr
     for service in services(snapshot, stack) {
         for slot in slots(service) {
             let pinned = service.local_mounts(slot).filter(|mount| mount.is_pinned_in(service));
-            tasks.push(pinned.map(|mount| mount.name).collect_set());
+            tasks.push(pinned.map(|mount| mount.name).collect::<BTreeSet<_>>());
         }
     }
-    let mut group = compact::set([name.clone()]);
+    let mut group = BTreeSet::from([name.clone()]);
     while let Some(at) = tasks.iter().position(|volumes| !volumes.is_disjoint(&group)) {
         group.extend(tasks.swap_remove(at));
     }

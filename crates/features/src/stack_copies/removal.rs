@@ -6,7 +6,6 @@
 use super::pass::{Pass, SearchScope, Step, shortened, store_copy};
 use super::{mounts, tracking};
 use crate::volume_operations::{Removal, cancel, start_remove};
-use compact::Collect;
 use control::certificate_use::{HttpsHosts, ordered_from};
 use control::change::stack_copy::is_in_stack;
 use control::change::{network, secret};
@@ -180,8 +179,7 @@ fn remove_images(pass: &Pass<'_>) -> Option<Transaction> {
     }
     let needed = needed_with_tasks(snapshot, snapshot.tasks().filter(|task| task.is_active()));
     let references = snapshot.services().flat_map(|service| service.specs()).map(|spec| spec.task.image_reference());
-    let named: BTreeSet<&str> =
-        references.map(|reference| ImageReference::new(reference).without_digest()).collect_set();
+    let named: BTreeSet<&str> = references.map(|reference| ImageReference::new(reference).without_digest()).collect();
     let mut transaction = Transaction::new(pass.inputs.now);
     for image in images {
         let mut tags = image.tags.clone();

@@ -6,7 +6,6 @@
 use super::mounts;
 use super::pass::store_copy;
 use crate::access::{Denial, Scope, image_name};
-use compact::Collect;
 use control::change::stack_copy::{has_expired, is_in_stack, require_new_volume};
 use control::change::stop::services_of;
 use control::volume_moves::group::current_copies;
@@ -114,8 +113,7 @@ pub fn prepare(
     }
     check_images(state, stack, request).map_err(conflict)?;
     // The removal of the copy deletes the listed images, so it lists only those that it creates.
-    let pushed: BTreeSet<String> =
-        state.images().flat_map(|image| &image.tags).map(|tag| image_name(tag)).collect_set();
+    let pushed: BTreeSet<String> = state.images().flat_map(|image| &image.tags).map(|tag| image_name(tag)).collect();
     copy.images.extend(request.images.iter().map(|image| image_name(image)).filter(|name| !pushed.contains(name)));
     copy.shared.clone_from(&request.shared);
     copy.is_confined &= !request.allows_outside;
@@ -349,7 +347,7 @@ fn check_lost_writes(state: &Snapshot, stack: &str, copy: &StackCopy, is_redeplo
 fn check_images(state: &Snapshot, stack: &str, request: &CopyRequest) -> Result<(), String> {
     let prefix = format!("{stack}-");
     let own: BTreeSet<String> =
-        request.images.iter().map(|image| image_name(image)).filter(|name| name.starts_with(&prefix)).collect_set();
+        request.images.iter().map(|image| image_name(image)).filter(|name| name.starts_with(&prefix)).collect();
     let others = state.services().filter(|other| !own.is_empty() && !is_in_stack(&other.spec.labels, stack));
     let pushed = others.filter_map(|other| other.spec.task.container()).filter(|container| container.is_image_pushed);
     match pushed.map(|container| image_name(&container.image)).find(|name| own.contains(name)) {

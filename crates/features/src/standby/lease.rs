@@ -2,7 +2,6 @@
 //!
 //! `dispatcher::leases` answers the requests of `agent::lease`, and `engine::Suspension` enforces the deadline.
 
-use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_moves::group::{current_copies, locate};
 use model::{
@@ -68,7 +67,7 @@ pub fn answer(
     now: Timestamp,
 ) -> (LeaseResponse, Option<Transaction>) {
     let asked = request.volumes.iter().take(limits::PROTECTED_VOLUMES_MAX);
-    let lost = asked.filter(|name| is_taken_over(snapshot, id, name)).cloned().collect_set();
+    let lost = asked.filter(|name| is_taken_over(snapshot, id, name)).cloned().collect::<BTreeSet<_>>();
     let Some(node) = snapshot.node(id).filter(|node| !is_down(Some(node))) else {
         return (LeaseResponse { lost, ..LeaseResponse::default() }, None);
     };
@@ -114,7 +113,7 @@ fn wanted(snapshot: &Snapshot, node: &NodeId) -> BTreeSet<VolumeName> {
     let usable = snapshot
         .standbys()
         .filter(|own| own.source == *node && own.usable_round().is_some() && (!own.is_closed || may_reopen(own)));
-    usable.flat_map(|own| &own.volumes).take(limits::PROTECTED_VOLUMES_MAX).cloned().collect_set()
+    usable.flat_map(|own| &own.volumes).take(limits::PROTECTED_VOLUMES_MAX).cloned().collect()
 }
 
 /// Returns true if the volume's services use another node's copy, or are switching to it.

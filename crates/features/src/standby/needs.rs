@@ -1,13 +1,12 @@
 //! Lists the data that should have a standby.
 
 use crate::backup_scope::{Omission, data_mounts};
-use compact::Collect;
 use control::change::stop::services_of;
 use control::volume_location::on_node_loss;
 use control::volume_moves::group::{Group, current_copies, locate, used_copies};
 use control::volume_moves::require_no_bound_paths;
 use model::{DataSource, NodeId, OnNodeLoss, STACK_LABEL, Service, Standby};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
 
 /// The maximum number of volumes in a standby. Each has two keeper containers on the standby's node.
@@ -37,7 +36,7 @@ pub fn is_wanted(snapshot: &Snapshot, services: &[&Service]) -> bool {
 /// Returns the data of all stacks that should have a standby.
 pub fn needs(snapshot: &Snapshot) -> Vec<Need<'_>> {
     let asking = snapshot.services().filter(|service| on_node_loss(snapshot, service) == OnNodeLoss::Failover);
-    let stacks = asking.filter_map(|service| service.spec.labels.get(STACK_LABEL)).collect_set();
+    let stacks = asking.filter_map(|service| service.spec.labels.get(STACK_LABEL)).collect::<BTreeSet<_>>();
     let is_due = |stack: &&String| is_wanted(snapshot, &Vec::from_iter(services_of(snapshot, stack)));
     stacks.into_iter().filter(is_due).flat_map(|stack| needs_of(snapshot, stack)).collect()
 }
@@ -76,7 +75,7 @@ pub fn needs_of<'a>(snapshot: &'a Snapshot, stack: &'a str) -> Vec<Need<'a>> {
         }
     }
     let need = |(source, mut group): (NodeId, Group<'a>)| {
-        let services = group.services.iter().map(|service| (&service.spec.name, *service)).collect_map();
+        let services = group.services.iter().map(|service| (&service.spec.name, *service)).collect::<BTreeMap<_, _>>();
         group.services = services.into_values().collect();
         let obstacle = obstacle.clone().or_else(|| group_obstacle(snapshot, &group, &source));
         Need { stack, source, group, obstacle, snapshot }

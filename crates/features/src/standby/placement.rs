@@ -1,7 +1,6 @@
 //! Decides which standbys exist, and which of them get rounds.
 
 use super::needs::{Need, has_current_data, needs};
-use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_moves::Targets;
 use model::{Meta, NodeId, NodeState, OperationPhase, Round, RoundFault, Standby, StandbyId, Timestamp, VolumeName};
@@ -66,7 +65,7 @@ pub fn plan(snapshot: &Snapshot, new_id: &dyn Fn() -> StandbyId, now: Timestamp)
     }
     let idle = snapshot.standbys().filter(|own| !work.active.contains(&own.id));
     work.obsolete =
-        idle.filter(|own| !must_stay(snapshot, own, &needs, &work.active)).map(|own| own.id.clone()).collect_set();
+        idle.filter(|own| !must_stay(snapshot, own, &needs, &work.active)).map(|own| own.id.clone()).collect();
     work
 }
 
@@ -152,7 +151,7 @@ impl<'a> Need<'a> {
         if let Some(standby) = suitable.max_by_key(|own| (!own.has_fault(RoundFault::Node), time_of(own))) {
             return Ok(Choice::Existing(standby));
         }
-        let taken = rejected.iter().chain(&others).map(|own| own.node.clone()).collect_set();
+        let taken = rejected.iter().chain(&others).map(|own| own.node.clone()).collect::<BTreeSet<_>>();
         // The source of the last move has most of the data.
         let copies =
             self.group.volumes.first().and_then(|name| snapshot.volume(name)).into_iter().flat_map(|own| &own.copies);

@@ -10,7 +10,6 @@ use super::limits::{ATTEMPTS_MAX, HOUR, may_repeat, timeout};
 use super::staging::staging_name;
 use super::{backup_result, damage, foreign, records, remove, repository_check, stack_switch};
 use crate::standby::{self, lease};
-use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_location::{host, node_name};
 use control::volume_moves::OperationError;
@@ -409,7 +408,7 @@ fn proceed(snapshot: &Snapshot, mut operation: VolumeOperation, phase: Operation
             // A failover (`on-node-loss=start-empty`) may also be in flight. It could assign a task to a node other
             // than the source and the target. Its transaction checks the service's version, so increment the services'
             // versions to make it fail.
-            let services: BTreeMap<_, _> = group.services.iter().map(|service| (&service.id, service)).collect_map();
+            let services: BTreeMap<_, _> = group.services.iter().map(|service| (&service.id, service)).collect();
             services.values().for_each(|service| _ = transaction.update(model::Service::clone(service)));
         }
     } else if phase == Activating {
@@ -612,7 +611,7 @@ fn abort_to(
 /// are recorded as replaced copies, so that the user can find and remove them.
 fn abandon_cleanup(snapshot: &Snapshot, operation: &VolumeOperation, reason: &str, now: Timestamp) -> Transaction {
     let staged = operation.volumes.iter().filter(|(_, volume)| volume.staging.is_some() && volume.directory.is_none());
-    let result = PhaseResult { replaced: staged.map(|(name, _)| name.clone()).collect_set(), ..PhaseResult::default() };
+    let result = PhaseResult { replaced: staged.map(|(name, _)| name.clone()).collect(), ..PhaseResult::default() };
     let message = match operation.kind {
         OperationKind::Move | OperationKind::Restore { .. } => {
             format!("temporary volumes may remain on the target node: {reason}")

@@ -7,7 +7,6 @@
 use super::revert::stale_nodes;
 use super::start::new_operation;
 use super::{foreign, records};
-use compact::Collect;
 use control::eligibility::is_down;
 use control::inactivity::Inactivity;
 use control::setup_service::has_finished;
@@ -84,7 +83,7 @@ pub(super) fn awaited_services(snapshot: &Snapshot, operation: &VolumeOperation)
     let running = unfinished_tasks(snapshot, operation).filter(|task| {
         can_return && task.node_id == operation.source && task.job_iteration.is_none() && is_running(task)
     });
-    running.map(|task| task.service_id.clone()).collect_set()
+    running.map(|task| task.service_id.clone()).collect()
 }
 
 /// Judges the awaited services of an operation whose volumes are on the target.
@@ -191,7 +190,7 @@ fn plan_return(
     for id in [source, target] {
         require_reachable(snapshot, id, node_name(snapshot, id))?;
     }
-    let volumes = operation.volumes.keys().cloned().collect_set();
+    let volumes = operation.volumes.keys().cloned().collect::<BTreeSet<_>>();
     // The services are down, so the return does not wait in the queue.
     let mut back = VolumeOperation {
         source: Some(target.clone()),
@@ -225,7 +224,7 @@ fn plan_return(
     // A service that does run on the target has accepted writes there, which undoing the operation would discard.
     if may_undo && !unfinished_tasks(snapshot, &back).any(|task| is_running(task)) {
         back.kind = OperationKind::Restore { at: None };
-        let copies: BTreeMap<_, _> = volumes.iter().map(|name| (name.clone(), name.clone())).collect_map();
+        let copies: BTreeMap<_, _> = volumes.iter().map(|name| (name.clone(), name.clone())).collect();
         back.details.restore_from = RestoreFrom::StaleCopies(copies);
     }
     Ok(back)

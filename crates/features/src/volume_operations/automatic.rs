@@ -11,7 +11,6 @@ use super::{foreign, records, repository_check, settings};
 use crate::backed_up_images;
 use crate::backup_health::{self, schedules_of_path};
 use crate::backup_scope::{included_paths, status_of};
-use compact::{Collect, Sort};
 use control::backup_settings::{BackupSchedule, ServiceBackup, SwarmBackup, schedules_of_volume};
 use control::eligibility::{down_since, is_down};
 use control::volume_location::on_node_loss;
@@ -86,7 +85,7 @@ pub fn apply_move(snapshot: &Snapshot, plan: &MovePlan, source: &NodeId, now: Ti
 /// has a stale copy. The scheduler does not use such a node, because the tasks would start with the old data.
 fn empty_start<'a>(snapshot: &'a Snapshot, name: &VolumeName, node: &NodeId) -> Option<(Group<'a>, NodeId)> {
     let group = Group::of(snapshot, name, Some(node)).ok()?;
-    let stale: BTreeSet<_> = group.volumes.iter().flat_map(|v| stale_nodes(&locate(snapshot, v), v)).collect_set();
+    let stale: BTreeSet<_> = group.volumes.iter().flat_map(|v| stale_nodes(&locate(snapshot, v), v)).collect();
     if stale.is_empty() || group.services.iter().any(|s| on_node_loss(snapshot, s) != OnNodeLoss::StartEmpty) {
         return None;
     }
@@ -273,7 +272,7 @@ impl Scan<'_> {
 
         let data = stack.zip(node).and_then(|(stack, node)| self.due_data(snapshot, stack, node, name, is_first));
         let volumes = match data.as_ref().zip(node) {
-            Some((data, node)) => data.nodes.get(node)?.keys().cloned().collect_set(),
+            Some((data, node)) => data.nodes.get(node)?.keys().cloned().collect::<BTreeSet<_>>(),
             None => Group::of(snapshot, name, node).map_or_else(|_| [name.clone()].into(), |group| group.volumes),
         };
         // A backup that is due waits for other operations instead of failing.
@@ -409,7 +408,7 @@ impl Scan<'_> {
         let mut attempts: Vec<_> = history
             .filter(|o| o.trigger == OperationTrigger::Schedule && o.meta.created_at >= status.scheduled_until)
             .collect();
-        attempts.sort_compact_by_key(|operation| Reverse(operation.meta.created_at));
+        attempts.sort_by_key(|operation| Reverse(operation.meta.created_at));
         let last = attempts.first()?;
         let is_partial = !last.is_in_progress() && last.volumes.values().any(|volume| volume.problem.is_some());
         let has_failed = is_partial || matches!(last.outcome, Some(OperationOutcome::Failed(_)));

@@ -1,11 +1,10 @@
 //! Chooses the backups that a restore uses.
 
-use compact::{Collect, Sort};
 use model::{
     BackupInfo, FirstData, OperationKind, OperationTrigger, Timestamp, Volume, VolumeFailure, VolumeName,
     VolumeOperation,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -64,7 +63,7 @@ pub fn choose_backups(
             |message: String| VolumeFailure { repository_damaged: is_lost, ..VolumeFailure::permanent(message) };
         criteria.choose(candidates).map_err(failure)?
     };
-    Ok(volumes.into_iter().zip(chosen).collect_map())
+    Ok(volumes.into_iter().zip(chosen).collect::<BTreeMap<_, _>>())
 }
 
 fn is_own(snapshot: &Snapshot, backup: &BackupInfo) -> bool {
@@ -86,7 +85,7 @@ pub(super) fn require_no_hidden_backup(
 ) -> Result<(), String> {
     let (own, foreign): (Vec<_>, Vec<_>) = backups.iter().partition(|backup| is_own(snapshot, backup));
     let (foreign, later): (Vec<_>, Vec<_>) = foreign.into_iter().partition(|b| b.time < volume.meta.created_at);
-    let running = later.iter().map(|backup| &backup.swarm).collect_set();
+    let running = later.iter().map(|backup| &backup.swarm).collect::<BTreeSet<_>>();
     let hidden = foreign.into_iter().filter(|backup| !running.contains(&backup.swarm)).max_by_key(|b| b.time);
     let newest = own.into_iter().max_by_key(|backup| backup.time).filter(|_| volume.first_data == FirstData::New);
     let Some((hidden, newest)) = hidden.zip(newest) else { return Ok(()) };
@@ -105,7 +104,7 @@ pub(super) fn require_no_hidden_backup(
 
 /// Sorts a volume's backups, oldest first, and adds nanoseconds to equal times. A time then identifies one backup.
 pub fn make_times_distinct(backups: &mut [BackupInfo]) {
-    backups.sort_compact_by(|a, b| (a.time, &a.swarm).cmp(&(b.time, &b.swarm)));
+    backups.sort_by(|a, b| (a.time, &a.swarm).cmp(&(b.time, &b.swarm)));
     let mut next = Timestamp(0);
     for backup in backups {
         backup.time = backup.time.max(next);
@@ -136,7 +135,7 @@ impl Criteria<'_> {
             is_named |= named.is_some();
             candidates.push(preferred);
         }
-        let times = candidates.iter().map(|backups| backups.iter().map(|backup| backup.time).collect_set());
+        let times = candidates.iter().map(|backups| backups.iter().map(|backup| backup.time).collect::<BTreeSet<_>>());
         let common = times.reduce(|a, b| &a & &b).and_then(|times| times.last().copied());
         if common.is_some() && chosen.windows(2).any(|pair| pair[0].time != pair[1].time) {
             if is_named {

@@ -1,7 +1,6 @@
 //! Decides which points the cleanup of a backup deletes.
 
 use super::settings;
-use compact::Collect;
 use model::{BackupInfo, BackupPoint, BackupRetention, Timestamp, VolumeName, VolumeOperation};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,10 +32,10 @@ pub fn expired(
     retention: BackupRetention,
 ) -> Vec<String> {
     let mut kept: BTreeSet<(&VolumeName, Timestamp)> = BTreeSet::new();
-    for name in own.iter().flat_map(|point| point.volumes.keys()).collect_set() {
+    for name in own.iter().flat_map(|point| point.volumes.keys()).collect::<BTreeSet<_>>() {
         let series = |counts: &dyn Fn(&BackupPoint) -> bool| {
             let points = own.iter().filter(|point| point.volumes.contains_key(name) && counts(point));
-            retention.kept(&points.map(|point| point.info.time).collect_set())
+            retention.kept(&points.map(|point| point.info.time).collect::<BTreeSet<_>>())
         };
         let flawless = series(&|point| !point.label.missing.contains(&name.described()));
         let times = [series(&|_| true), series(&BackupPoint::is_complete), flawless].into_iter().flatten();

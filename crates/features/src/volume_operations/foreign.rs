@@ -5,7 +5,6 @@
 
 use super::records;
 use crate::volume_origin::is_foreign;
-use compact::Collect;
 use control::volume_location::node_name;
 use control::volume_moves::group::Group;
 use control::volume_moves::{choose_target, project_group};
@@ -24,13 +23,13 @@ pub type Corrections = BTreeMap<VolumeName, BTreeMap<NodeId, CopyOrigin>>;
 
 /// Returns the volumes to look for on each node before a move, restore or removal.
 pub fn questions(snapshot: &Snapshot, operation: &VolumeOperation) -> BTreeMap<NodeId, BTreeSet<VolumeName>> {
-    let own = || operation.volumes.keys().filter(|name| name.host_path().is_none()).cloned().collect_set();
+    let own = || operation.volumes.keys().filter(|name| name.host_path().is_none()).cloned().collect::<BTreeSet<_>>();
     if let OperationKind::Remove { copies, .. } = &operation.kind {
-        return copies.iter().map(|(node, _)| (node.clone(), own())).collect_map();
+        return copies.iter().map(|(node, _)| (node.clone(), own())).collect::<BTreeMap<_, _>>();
     }
     let source = operation.source.iter().filter(|_| operation.kind == OperationKind::Move);
     let target = operation.target.iter().map(|node| (node.clone(), &own() | &companions(snapshot, operation)));
-    source.map(|node| (node.clone(), own())).chain(target).collect_map()
+    source.map(|node| (node.clone(), own())).chain(target).collect()
 }
 
 /// Returns the volumes of a Compose project that a drain should take to the same node.

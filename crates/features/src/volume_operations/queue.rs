@@ -1,6 +1,5 @@
 //! Limits how many volume operations run at a time, and how many finished ones are kept.
 
-use compact::Sort;
 use control::eligibility::is_down;
 use model::{
     NodeId, OperationKind, OperationPhase, OperationTrigger, RestoreFrom, Timestamp, VolumeName, VolumeOperation,
@@ -127,7 +126,7 @@ fn transfer_nodes<'a>(
 /// Deletes finished operations beyond the history limits.
 pub fn prune(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let mut finished: Vec<_> = snapshot.volume_operations().filter(|o| o.phase == OperationPhase::Finished).collect();
-    finished.sort_compact_by_key(|operation| Reverse(operation.meta.version));
+    finished.sort_by_key(|operation| Reverse(operation.meta.version));
     let mut transaction = Transaction::new(now);
     let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     let (mut kept, mut kept_temporary) = (0, 0);

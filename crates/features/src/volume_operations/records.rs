@@ -5,7 +5,6 @@
 
 use super::staging::staging_name;
 use super::staleness;
-use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_location::{Evidence, new_copy, node_name, observe};
 use control::volume_moves::group::{locate, users};
@@ -99,7 +98,7 @@ pub(super) fn fence_nodes<'a>(
     transaction: &mut Transaction,
     nodes: impl IntoIterator<Item = &'a NodeId>,
 ) {
-    for node in nodes.into_iter().collect_set().into_iter().filter_map(|id| snapshot.node(id)) {
+    for node in nodes.into_iter().collect::<BTreeSet<_>>().into_iter().filter_map(|id| snapshot.node(id)) {
         transaction.update(node.as_ref().clone());
     }
 }
@@ -114,7 +113,7 @@ pub(super) fn relocated(
 ) -> Volume {
     let mut volume = read(snapshot, name);
     let users = users(snapshot, &locate(snapshot, name), source);
-    let mut services: BTreeSet<_> = users.iter().map(|user| user.service.spec.name.clone()).collect_set();
+    let mut services: BTreeSet<_> = users.iter().map(|user| user.service.spec.name.clone()).collect();
     for copy in &mut volume.copies {
         if Some(&copy.node) == source || copy.node == *target {
             services.append(&mut copy.services);

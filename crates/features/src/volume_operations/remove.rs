@@ -53,7 +53,7 @@ pub fn start_remove(
     if volume.is_forgotten() || volume.copies.is_empty() && snapshot.volume(name).is_none() {
         return Err(NotFound(format!("volume {name} not found; `swarmlite volume ls` lists the volumes")));
     }
-    let names = compact::set([name.clone()]);
+    let names = BTreeSet::from([name.clone()]);
     require_idle(snapshot, &names)?;
     let is_selected = |id: &NodeId| node.as_ref().is_none_or(|node| node == id);
     let may_delete = |origin: &CopyOrigin, is_current: bool| match origin {

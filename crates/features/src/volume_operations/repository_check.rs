@@ -4,7 +4,6 @@
 
 use super::records;
 use super::start::{Started, create, new_operation};
-use compact::Collect;
 use control::backup_settings::{SwarmBackup, credentials};
 use control::volume_moves::OperationError::{self, Conflict, Invalid};
 use control::volume_moves::group::used_copies;
@@ -55,7 +54,8 @@ pub fn require_last_backups(
     location: &str,
     listed: &[(Option<VolumeName>, BackupInfo)],
 ) -> Result<(), VolumeFailure> {
-    let listed = listed.iter().map(|(volume, backup)| (volume.as_ref(), &backup.swarm, backup.time)).collect_set();
+    let listed =
+        listed.iter().map(|(volume, backup)| (volume.as_ref(), &backup.swarm, backup.time)).collect::<BTreeSet<_>>();
     let in_use = snapshot.volumes().filter(|volume| !used_copies(snapshot, volume).is_empty());
     let paths = snapshot.cluster().into_iter().flat_map(|own| &own.backups.paths).map(|(name, own)| (Some(name), own));
     let state = paths.chain(snapshot.cluster().map(|cluster| (None, &cluster.state_backup)));

@@ -3,7 +3,6 @@
 use super::start::{create, is_excluded, new_operation, plan_backup, plan_state_backup, require_idle};
 use super::{Batch, settings};
 use crate::backup_scope::{Omission, data_mounts, included_paths};
-use compact::Collect;
 use control::backup_settings::credentials;
 use control::change::stop::services_of;
 use control::volume_location::{node_name, path_writers};
@@ -55,7 +54,7 @@ impl StackData {
             }
         }
         let wanted = mounts.iter().filter(|mount| is_included(mount.omission));
-        let wanted = wanted.flat_map(|mount| mount.backup_names().into_iter().take(1)).collect_set();
+        let wanted = wanted.flat_map(|mount| mount.backup_names().into_iter().take(1)).collect::<BTreeSet<_>>();
         for (name, node) in included_paths(snapshot, services.iter().copied()) {
             if wanted.contains(&name) {
                 let writers = Vec::from_iter(path_writers(snapshot, &name).into_iter().map(|(service, _)| service));
@@ -98,7 +97,7 @@ impl StackData {
         now: Timestamp,
     ) -> Result<VolumeOperation, OperationError> {
         let methods = self.nodes.get(node).cloned().unwrap_or_default();
-        let volumes = methods.keys().cloned().collect_set();
+        let volumes = methods.keys().cloned().collect::<BTreeSet<_>>();
         if volumes.len() > VOLUMES_MAX {
             return Err(Invalid(format!(
                 "stack {stack} exceeds the limit of {VOLUMES_MAX} volumes and host paths on one node; split the stack"
@@ -147,7 +146,7 @@ pub fn point_label(snapshot: &Snapshot, operation: &VolumeOperation) -> PointLab
     let missing = flawed.map(|(name, _)| name.described()).chain(operation.details.left_out.keys().cloned());
     let stack = operation.details.stack.clone();
     let version = stack.as_ref().map_or(0, |stack| running_version(snapshot, stack));
-    PointLabel { stack, version, missing: missing.collect_set() }
+    PointLabel { stack, version, missing: missing.collect() }
 }
 
 /// Returns the version that the stack runs, or 0 if none is recorded.
@@ -199,14 +198,15 @@ impl BackupPlan {
     ) -> Result<(), OperationError> {
         let mut data = StackData::of(snapshot, services, true)?;
         // Stacks can share a volume.
-        let planned = self.operations.iter().flat_map(|operation| operation.volumes.keys().cloned()).collect_set();
+        let planned =
+            self.operations.iter().flat_map(|operation| operation.volumes.keys().cloned()).collect::<BTreeSet<_>>();
         for volumes in data.nodes.values_mut() {
             volumes.retain(|name, _| !planned.contains(name));
         }
         data.nodes.retain(|_, volumes| !volumes.is_empty());
         let count = self.operations.len();
         for (node, volumes) in &data.nodes {
-            let mut rest: BTreeSet<VolumeName> = volumes.keys().cloned().collect_set();
+            let mut rest: BTreeSet<VolumeName> = volumes.keys().cloned().collect();
             while let Some(name) = rest.pop_first() {
                 let operation = match stack {
                     Some(stack) => {

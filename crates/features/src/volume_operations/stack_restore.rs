@@ -8,7 +8,6 @@ use super::staging::staging_name;
 use super::start::{Started, create, new_operation, only_copy, relevant_copies, require_idle};
 use super::{Batch, foreign, records};
 use crate::backup_scope::{Omission, data_mounts, host_paths};
-use compact::{Collect, Sort};
 use control::backup_settings::credentials;
 use control::change::stop::services_of;
 use control::eligibility::is_down;
@@ -54,7 +53,7 @@ pub struct StackRestore<'a> {
 /// Fails if the stack is not deployed.
 pub fn restorable_names(snapshot: &Snapshot, stack: &str) -> Result<BTreeSet<VolumeName>, OperationError> {
     let services = backed_up_services(snapshot, stack)?;
-    let mut names = host_paths(snapshot, services.iter().copied()).into_keys().collect_set();
+    let mut names = host_paths(snapshot, services.iter().copied()).into_keys().collect::<BTreeSet<_>>();
     for mount in data_mounts(snapshot, services.into_iter()) {
         let DataSource::Volume(name) = mount.source else { continue };
         if matches!(mount.omission, None | Some(Omission::NoSchedule)) && !names.contains(&name) {
@@ -144,7 +143,7 @@ pub fn choose_point<'p>(
             [point].into_iter().chain(points.iter().rev().filter(is_related)).filter_map(|own| own.backup_of(name));
         Some((name.clone(), all.min_by_key(|own| own.time.0.abs_diff(point.info.time.0))?))
     };
-    Ok((point, names.iter().filter_map(backup).collect_map()))
+    Ok((point, names.iter().filter_map(backup).collect::<BTreeMap<_, _>>()))
 }
 
 /// Returns the backups that were taken just before the stack last left the version `to`. `after` has that version.
@@ -207,7 +206,7 @@ fn undone<'a>(snapshot: &'a Snapshot, stack: &str) -> Vec<&'a VolumeOperation> {
         |batch: &[&VolumeOperation]| batch[0].details.restore_from != RestoreFrom::Backup && is_partial(batch);
     let mut batches =
         Vec::from_iter(batches.into_values().filter(|batch| batch.iter().any(has_effect) && !is_failed_undo(batch)));
-    batches.sort_compact_by_key(|batch| Reverse(batch[0].meta.created_at));
+    batches.sort_by_key(|batch| Reverse(batch[0].meta.created_at));
     let count = 1 + batches.iter().skip(1).take_while(|batch| is_partial(batch)).count();
     batches.into_iter().take(count).rev().flatten().collect()
 }
@@ -354,7 +353,7 @@ impl StackRestore<'_> {
         }
         let batch = Vec::from_iter(operations.iter().map(|operation| operation.id.clone()));
         for operation in &mut operations {
-            require_idle(snapshot, &operation.volumes.keys().cloned().collect_set())?;
+            require_idle(snapshot, &operation.volumes.keys().cloned().collect::<BTreeSet<_>>())?;
             if let Some(node) = &operation.target {
                 require_reachable(snapshot, node, node_name(snapshot, node))
                     .map_err(|reason| Conflict(format!("cannot restore stack {stack}: {reason}")))?;

@@ -6,11 +6,11 @@
 //! **Invariant: nothing starts the stack between the second transaction and the success of all operations.** A failure
 //! before that transaction starts the stack as it was.
 
-use compact::Collect;
 use control::change::service::with_new_run;
 use control::change::stop::{self, services_of};
 use control::eligibility::is_down;
 use model::{OperationOutcome, RestoreFrom, Service, StartOrder, StopCause, Task, Timestamp, VolumeOperation};
+use std::collections::{BTreeMap, BTreeSet};
 use store::{Draft, Snapshot, Transaction};
 
 /// Returns the operations that switch together with this one, including itself. The first leads.
@@ -109,8 +109,8 @@ fn repeat_migrations(snapshot: &Snapshot, stack: &str, operations: &[&VolumeOper
             && snapshot.tasks_of_service(&job.id).any(|task| task.has_started() && task.status.at > time)
     };
     let jobs = services_of(snapshot, stack).filter(is_later).filter_map(|job| with_new_run(snapshot, job, now));
-    let mut changed = jobs.map(|job| (job.spec.name.clone(), job)).collect_map();
-    let jobs = changed.keys().cloned().collect_set();
+    let mut changed = jobs.map(|job| (job.spec.name.clone(), job)).collect::<BTreeMap<_, _>>();
+    let jobs = changed.keys().cloned().collect::<BTreeSet<_>>();
     for service in services_of(snapshot, stack).filter(|own| own.spec.after.keys().any(|name| jobs.contains(name))) {
         let dependent = changed.entry(service.spec.name.clone()).or_insert_with(|| service.clone());
         // Only a version that has not run before its stop waits for a job.

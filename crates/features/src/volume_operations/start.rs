@@ -4,7 +4,6 @@
 //! otherwise. Volumes that the same task mounts are linked: one operation handles them together.
 
 use super::{foreign, records, settings};
-use compact::Collect;
 use control::backup_settings::ServiceBackup;
 use control::backup_settings::{credentials, require_writable};
 use control::volume_location::{host, node_name};
@@ -163,7 +162,7 @@ pub(crate) fn stopped_by_backup_for_copy(snapshot: &Snapshot, name: &VolumeName)
         .filter(|task| task.node_id.as_ref() == Some(&source.node) && task.job_iteration.is_none())
         .filter(|task| task.should_run() && !task.status.state.is_terminal())
         .map(|task| task.service_name.clone())
-        .collect_set()
+        .collect()
 }
 
 /// A stack copy starts on the files and not on the dump that a backup command writes, so its backup stops the tasks
@@ -455,7 +454,7 @@ fn failed_targets(snapshot: &Snapshot, name: &VolumeName) -> BTreeSet<NodeId> {
     ended()
         .filter(|o| o.error().is_some() && Some(o.meta.created_at) >= since)
         .filter_map(|o| o.target.clone())
-        .collect_set()
+        .collect()
 }
 
 /// Returns the node of a linked volume: another volume mounted by one of this volume's services.
@@ -493,7 +492,7 @@ pub(super) fn new_operation(
         meta: Meta::default(),
         kind,
         trigger: OperationTrigger::User,
-        volumes: volumes.iter().map(|name| (name.clone(), OperationVolume::default())).collect_map(),
+        volumes: volumes.iter().map(|name| (name.clone(), OperationVolume::default())).collect(),
         source: None,
         target: None,
         phase: OperationPhase::Queued,

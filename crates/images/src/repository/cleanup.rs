@@ -5,7 +5,6 @@ use crate::claims::Kind;
 use crate::error::ImageError;
 use crate::manifest::Manifest;
 use crate::peer::Downloader;
-use compact::{Collect, Sort};
 use model::Digest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -80,7 +79,7 @@ impl Repository {
             return Ok(());
         }
         let index = self.chunks.index().await?;
-        let count = index.lock().expected().chain(missing).collect_set().len();
+        let count = index.lock().expected().chain(missing).collect::<BTreeSet<_>>().len();
         self.make_room(count).await
     }
 
@@ -113,7 +112,7 @@ impl Repository {
         let (index, mut found) = (self.chunks.index().await?, Vec::new());
         let mut counted = self.chunks_of(recorded(&self.store.local()).into_values()).await?;
         let holds: BTreeMap<Digest, Instant> =
-            index.lock().holds.iter().map(|(hold, since)| (hold.manifest.clone(), *since)).collect_map();
+            index.lock().holds.iter().map(|(hold, since)| (hold.manifest.clone(), *since)).collect();
         for (id, since) in holds {
             let (chunks, index) = (self.chunks_of([id.clone()]).await?, index.lock());
             let size = chunks.difference(&counted).filter_map(|digest| index.sizes.get(digest)).sum();
@@ -123,7 +122,7 @@ impl Repository {
         let index = index.lock();
         // Each chunk is counted once, and preferably for the client that announced it.
         let mut claims: Vec<_> = index.claims.iter(Instant::now()).collect();
-        claims.sort_compact_by_key(|(_, claim, is_active)| (!is_active, claim.kind != Kind::Upload));
+        claims.sort_by_key(|(_, claim, is_active)| (!is_active, claim.kind != Kind::Upload));
         for (id, claim, is_active) in claims {
             let own = claim.chunks.iter().filter(|digest| counted.insert(Digest::clone(digest)));
             let size = own.filter_map(|digest| index.sizes.get(digest)).sum();

@@ -4,7 +4,6 @@
 use super::script::NftScript;
 use super::{Flow, Rules};
 use crate::{Mac, VethName};
-use compact::Collect;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -28,7 +27,7 @@ struct ContainerAddresses {
 impl AntiSpoofRules {
     /// Adds a container.
     pub fn insert(&mut self, veth: VethName, mac: Mac, addresses: impl IntoIterator<Item = IpAddr>) {
-        self.0.insert(veth, ContainerAddresses { mac, addresses: addresses.into_iter().collect_set() });
+        self.0.insert(veth, ContainerAddresses { mac, addresses: addresses.into_iter().collect() });
     }
 }
 

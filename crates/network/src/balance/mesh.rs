@@ -15,7 +15,6 @@ use super::{Flow, Rules, isolation, protocol_number};
 use crate::ingress::{SWARMLITE_MARK_MASK, TO_CONTAINERS, TO_NODES, TO_NODES_MASK};
 use crate::overlay::CONTAINER_LINKS;
 use crate::{DesiredNetworks, PagedMap};
-use compact::Collect;
 use ipnet::{IpNet, Ipv4Net};
 use model::{NetworkId, PortConfig, Protocol, PublishMode, ServiceId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -188,7 +187,7 @@ pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item =
 fn outermost(subnets: impl Iterator<Item = Ipv4Net>) -> BTreeSet<Ipv4Net> {
     let mut outer = BTreeSet::<Ipv4Net>::new();
     // The wider subnet sorts first.
-    for subnet in subnets.collect_set() {
+    for subnet in subnets.collect::<BTreeSet<_>>() {
         if outer.last().is_none_or(|last| !last.contains(&subnet)) {
             outer.insert(subnet);
         }

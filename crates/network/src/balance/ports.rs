@@ -5,7 +5,6 @@
 //! without such maps. It gets maps only if it has more than [`MAX_PLAIN_RULES`] ports or backends.
 
 use super::script::{elements, write_random_choice};
-use compact::Collect;
 use ipnet::IpNet;
 use model::{PortConfig, Protocol};
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,7 +100,7 @@ impl Sources {
 impl Restrictions {
     pub(super) fn of<'a>(ports: impl Iterator<Item = &'a PortConfig>) -> Restrictions {
         let entry = |port: &PortConfig| Some((port.fixed()?, Sources(port.allow_from.as_slice().into())));
-        Restrictions(ports.filter(|port| !port.allow_from.is_empty()).filter_map(entry).collect_map())
+        Restrictions(ports.filter(|port| !port.allow_from.is_empty()).filter_map(entry).collect::<BTreeMap<_, _>>())
     }
 
     /// Whether the port is restricted to sources other than this client.
@@ -150,7 +149,7 @@ impl PortTable {
             return;
         }
         let ports = ports.into_iter().filter_map(|port| Some((port.fixed()?, port)));
-        let ports: BTreeMap<Port, &PortConfig> = ports.filter(|(key, _)| !self.ports.contains_key(key)).collect_map();
+        let ports: BTreeMap<Port, &PortConfig> = ports.filter(|(key, _)| !self.ports.contains_key(key)).collect();
         let shares_chains = ports.len().max(backends.active.len()) > MAX_PLAIN_RULES;
         let (backends, mut lowest) = (Arc::new(backends), BTreeMap::new());
         for (key, port) in ports {
@@ -242,10 +241,7 @@ impl PortTable {
     }
 
     fn elements(&self) -> BTreeSet<Element> {
-        self.ports
-            .iter()
-            .flat_map(|(port, entry)| entry.ipv4().map(|address| (address, *port, entry.chain)))
-            .collect_set()
+        self.ports.iter().flat_map(|(port, entry)| entry.ipv4().map(|address| (address, *port, entry.chain))).collect()
     }
 }
 

@@ -9,7 +9,6 @@ use super::mesh::TUNNELED;
 use super::script::NftScript;
 use super::{Flow, Rules};
 use crate::DesiredNetworks;
-use compact::Collect;
 use model::{EncryptionStage, Vni};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -40,7 +39,7 @@ pub fn tunnel_filter(
     local: IpAddr,
     networks: impl IntoIterator<Item = Vni>,
 ) -> TunnelFilter {
-    let networks: BTreeSet<Vni> = networks.into_iter().chain(desired.networks.values().map(|n| n.vni)).collect_set();
+    let networks: BTreeSet<Vni> = networks.into_iter().chain(desired.networks.values().map(|n| n.vni)).collect();
     if networks.is_empty() {
         return TunnelFilter::default();
     }

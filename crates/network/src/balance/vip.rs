@@ -5,7 +5,6 @@ use super::host_address::{self, HostAddress};
 use super::script::{NftScript, nat_chains, write_random_choice};
 use super::{Flow, Rules, protocol_number};
 use crate::DesiredNetworks;
-use compact::Collect;
 use model::{NetworkId, PackedEndpoint, Protocol};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -59,7 +58,7 @@ pub fn vip_rules<'a>(desired: &DesiredNetworks, networks: impl IntoIterator<Item
     for network in networks {
         let services = desired.services_on(network).filter(|service| !service.addresses.is_empty());
         let mut by_service: BTreeMap<_, (_, Vec<_>)> =
-            services.map(|service| (&service.service, (&service.addresses, Vec::new()))).collect_map();
+            services.map(|service| (&service.service, (&service.addresses, Vec::new()))).collect();
         for endpoint in desired.endpoints_on(network) {
             if let Some((_, endpoints)) = by_service.get_mut(&endpoint.service) {
                 endpoints.push(endpoint);

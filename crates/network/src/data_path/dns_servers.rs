@@ -3,7 +3,6 @@
 use crate::dns::{DnsServer, DnsState, Resolvers};
 use crate::fabric::{Fabric, FabricError};
 use crate::overlay::{OverlayChange, OverlayStep, Overlays};
-use compact::Collect;
 use model::{NetworkId, Vni};
 use seams::{Rand, Tasks};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +58,7 @@ impl NetworkDnsServers {
         let mut outcome = Ok(());
         for (vni, network) in ids {
             let Some(bridge) = overlays.get(vni).and_then(|overlay| overlay.bridge.as_ref()) else { continue };
-            let gateways = bridge.addresses.iter().map(|address| address.addr()).collect_set();
+            let gateways = bridge.addresses.iter().map(|address| address.addr()).collect::<BTreeSet<_>>();
             if self.running.get(vni).is_some_and(|here| here.network == *network && here.gateways == gateways) {
                 continue;
             }

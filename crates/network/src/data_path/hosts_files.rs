@@ -9,7 +9,6 @@
 
 use crate::driver::DriverState;
 use crate::namespace::on_thread;
-use compact::Sort;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -67,7 +66,7 @@ async fn run<T: Send + 'static>(address: Ipv4Addr, work: impl FnOnce() -> io::Re
 fn rewrite(containers: &Path, address: Ipv4Addr, is_unwanted: bool) -> io::Result<Option<PathBuf>> {
     let paths = containers.read_dir()?.filter_map(|entry| Some(entry.ok()?.path().join("hosts")));
     let mut files: Vec<_> = paths.filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path))).collect();
-    files.sort_compact();
+    files.sort();
     let (mapped, plain) = (format!("::ffff:{address}\t"), format!("{address}\t"));
     for (_, path) in files.into_iter().rev() {
         let is_found = match is_unwanted {

@@ -4,7 +4,6 @@
 use crate::desired::{Difference, differences};
 use crate::endpoints::TaskEntry;
 use crate::{DesiredNetworks, PagedMap};
-use compact::Sort;
 use model::{
     EndpointMode, NameKind, NameScope, NameTable, Network, NetworkId, PackedEndpoint, ServiceId, ServiceRecord,
     resolve_name,
@@ -190,11 +189,11 @@ impl Zones {
             );
             if client.is_standalone {
                 // A standalone container has no spec that orders its networks, so sort them by name.
-                zones.sort_compact_by_key(|zone| zone.network.spec.name.as_str());
+                zones.sort_by_key(|zone| zone.network.spec.name.as_str());
             } else {
                 // Managers of earlier releases do not send the order of a task's networks. All sort keys are then
                 // equal, so the queried network stays first.
-                zones.sort_compact_by_key(|zone| zone.order_for(client));
+                zones.sort_by_key(|zone| zone.order_for(client));
             }
             let services = || zones.iter().filter_map(|zone| zone.services.get(&client.service));
             let current = services().filter_map(|service| service.record.as_ref()).find(|own| own.stack.is_some());

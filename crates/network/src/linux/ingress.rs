@@ -14,7 +14,6 @@ use crate::ingress::{
 };
 use crate::overlay::Tunnel;
 use crate::{Mac, VethName};
-use compact::Collect;
 use ipnet::{IpNet, Ipv4Net};
 use model::Vni;
 use rtnetlink::packet_route::AddressFamily;
@@ -95,7 +94,7 @@ pub(super) async fn read_state(host: &Netlink, tunnels: &Tunnels) -> io::Result<
         vxlan = observed.tunnel(link, vni, &Tunnel { local, port, mtu: link.mtu, encrypted_for: None });
         let fdb = host.neighbors_of(link.index, AddressFamily::Bridge).await?;
         let nodes: BTreeMap<Mac, IpAddr> =
-            fdb.iter().filter_map(|entry| Some((entry.mac, vxlan_destination(entry)?))).collect_map();
+            fdb.iter().filter_map(|entry| Some((entry.mac, vxlan_destination(entry)?))).collect();
         peers = Some(observed.peers(link, |mac| nodes.get(&mac).copied()));
     }
     if let (Some(link), Some(vni)) = (&devices.tap, tunnels.ingress()) {
@@ -373,9 +372,7 @@ impl KernelDump {
 
     /// Returns the peers of a tunnel device. `node` looks up the device's forwarding entry for a MAC address.
     fn peers(&self, link: &Link, node: impl Fn(Mac) -> Option<IpAddr>) -> BTreeMap<Ipv4Addr, IngressPeer> {
-        self.static_neighbors(link)
-            .filter_map(|(at, mac)| Some((at, IngressPeer { mac, node: node(mac)? })))
-            .collect_map()
+        self.static_neighbors(link).filter_map(|(at, mac)| Some((at, IngressPeer { mac, node: node(mac)? }))).collect()
     }
 }
 

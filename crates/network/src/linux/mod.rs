@@ -32,7 +32,6 @@ use crate::namespace::{inside, on_thread, open};
 use crate::overlay::{OverlayStep, Overlays};
 use crate::tunnel::EncryptedTunnels;
 use async_trait::async_trait;
-use compact::Collect;
 use host_rules::HostRuleManager;
 use ipnet::IpNet;
 use ipv6_relay::Ipv6Relay;
@@ -265,7 +264,11 @@ impl Fabric for LinuxFabric {
     async fn publish(&self, rules: HostRules) -> Result<(), FabricError> {
         let is_used = rules.0.is_used();
         let failed = |reason: String| FabricError::new("update published ports", reason);
-        self.ipv6_relay.lock().await.update(rules.0.ipv6_ports().collect_map(), rules.0.restrictions()).await;
+        self.ipv6_relay
+            .lock()
+            .await
+            .update(rules.0.ipv6_ports().collect::<BTreeMap<_, _>>(), rules.0.restrictions())
+            .await;
         self.published.apply(rules).await.map_err(|error| failed(error.to_string()))?;
         if is_used && !sysctl::is_forwarding_enabled().await {
             return Err(failed("IP forwarding is disabled on this host: run `sysctl -w net.ipv4.ip_forward=1`".into()));

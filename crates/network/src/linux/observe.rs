@@ -7,7 +7,6 @@ use super::{BRIDGE, TAP, VXLAN};
 use crate::VethName;
 use crate::namespace::inside;
 use crate::overlay::{Bridge, Overlay, Tunnel};
-use compact::Collect;
 use model::Vni;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
@@ -27,7 +26,7 @@ pub(super) async fn read_overlay(namespaces: &Namespaces, tunnels: &Tunnels, net
     let Some(namespace) = namespaces.open(network).await? else { return Ok(overlay) };
     let netlink = Netlink::inside(&namespace).await?;
     let links = netlink.links().await?;
-    overlay.veths = links.iter().filter_map(|link| VethName::from_bridge_end(&link.name)).collect_set();
+    overlay.veths = links.iter().filter_map(|link| VethName::from_bridge_end(&link.name)).collect();
     let Some(bridge) = links.iter().find(|link| link.name == BRIDGE) else { return Ok(overlay) };
     let is_port = |link: &&Link| link.bridge == Some(bridge.index) && link.is_up;
     let is_complete =
@@ -37,8 +36,7 @@ pub(super) async fn read_overlay(namespaces: &Namespaces, tunnels: &Tunnels, net
     if let Some(mac) = bridge.mac.filter(|_| bridge.is_up && is_complete && !is_filtered) {
         let addresses = netlink.addresses().await?.into_iter();
         let own = addresses.filter(|(link, address)| *link == bridge.index && !is_link_local(address.addr()));
-        overlay.bridge =
-            Some(Bridge { mac, addresses: own.map(|(_, address)| address).collect_set(), mtu: bridge.mtu });
+        overlay.bridge = Some(Bridge { mac, addresses: own.map(|(_, address)| address).collect(), mtu: bridge.mtu });
     }
     let (ports, encrypted) = (tunnel_ports(&links, tunnels, network), &tunnels.encrypted);
     let vxlan = ports.vxlan.as_ref().and_then(|link| {

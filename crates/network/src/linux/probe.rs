@@ -6,7 +6,6 @@ use super::LinuxFabric;
 use crate::fabric::{Fabric as _, FabricError};
 use crate::underlay::{Probes, Underlay};
 use async_trait::async_trait;
-use compact::Sort;
 use ipnet::IpNet;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage};
 use rustix::net::sockopt::{
@@ -57,7 +56,7 @@ impl Underlay for LinuxFabric {
         let links = host.links().await.map_err(failed)?;
         let own: Vec<u32> = links.iter().filter(|link| link.name.starts_with("slw")).map(|link| link.index).collect();
         let mut found: Vec<IpNet> = host.routes(|route| destination(&route, &own)).await.map_err(failed)?;
-        found.sort_compact();
+        found.sort();
         found.dedup();
         found.truncate(MAX_ROUTES);
         Ok(found)

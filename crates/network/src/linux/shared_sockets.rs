@@ -5,7 +5,6 @@ use super::container_dns::ContainerNet;
 use crate::balance::DnsRedirect;
 use crate::fabric::DnsSockets;
 use crate::namespace::{inside, on_thread, open};
-use compact::Collect;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use seams::Net;
 use seams::real::{TokioDatagramSocket, TokioListener};
@@ -38,7 +37,8 @@ impl ProcessSockets {
                 let inode = target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()?;
                 Some((inode, entry.file_name().to_str()?.parse().ok()?))
             };
-            let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd"))?.flatten().filter_map(socket).collect_map();
+            let descriptors =
+                std::fs::read_dir(format!("/proc/{pid}/fd"))?.flatten().filter_map(socket).collect::<BTreeMap<_, _>>();
             Ok(Arc::new(ProcessSockets { process, descriptors }))
         })
         .await

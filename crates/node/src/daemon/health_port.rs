@@ -5,7 +5,6 @@ use crate::manager::Manager;
 use crate::node::Node;
 use api::LocalState;
 use async_trait::async_trait;
-use compact::Collect;
 use features::backup_health;
 use health::{HealthSource, ManagerMetrics, Metrics, NodeHealth, NodeLifecycle, VolumeMetrics};
 use model::{NodeState, TaskState, Timestamp};
@@ -179,7 +178,7 @@ fn volume_metrics(state: &Snapshot, now: Timestamp) -> VolumeMetrics {
 
 /// Counts how often each value occurs. The `known` values are reported even if they do not occur.
 fn count(known: &[&'static str], values: impl IntoIterator<Item = &'static str>) -> Vec<(&'static str, u64)> {
-    let mut counts: BTreeMap<_, _> = known.iter().map(|value| (*value, 0)).collect_map();
+    let mut counts: BTreeMap<_, _> = known.iter().map(|value| (*value, 0)).collect();
     for value in values {
         *counts.entry(value).or_default() += 1;
     }

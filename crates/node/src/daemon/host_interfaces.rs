@@ -2,7 +2,6 @@
 //! interface, including one for each container. The list is therefore kept until the kernel reports a change.
 
 use crate::addr::Interfaces;
-use compact::Sort;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use rustix::net::netlink::SocketAddrNetlink;
@@ -66,7 +65,7 @@ impl Interfaces for HostInterfaces {
         self.current(|| {
             let mut found: Addresses =
                 if_addrs::get_if_addrs()?.into_iter().map(|i| (i.name.clone(), i.ip())).collect();
-            found.sort_compact();
+            found.sort();
             Ok(found)
         })
     }

@@ -13,7 +13,6 @@ pub(crate) use service::HistoryService;
 pub(crate) use stopped::StoppedHistory;
 
 use crate::storage::state::Membership;
-use compact::Collect;
 use control::history::{HistoryReport, NodeCondition, Round};
 use futures::future::join_all;
 use model::{History, HistoryMark, NodeId, NodeState};
@@ -147,7 +146,7 @@ impl HistoryExchange {
                 && identity::demoted_after(&state, node).is_none_or(|demoted_after| demoted_after < index)
         };
         let trusted = all.filter(|(node, _, index)| is_trusted(node, *index));
-        trusted.map(|(node, addr, _)| (node, addr)).take(MANAGERS_MAX).collect_set()
+        trusted.map(|(node, addr, _)| (node, addr)).take(MANAGERS_MAX).collect()
     }
 
     /// Returns the demoted managers that have no session. One that was restored to its time as the only manager knows no
@@ -158,7 +157,7 @@ impl HistoryExchange {
         let former = absent.filter(|node| identity::demoted_after(&state, &node.id).is_some());
         let with_addr =
             former.filter_map(|node| Some((node.id.clone(), SocketAddr::new(node.status.addr.parse().ok()?, port))));
-        with_addr.map(|(node, addr)| (node, addr.to_string())).take(MANAGERS_MAX).collect_set()
+        with_addr.map(|(node, addr)| (node, addr.to_string())).take(MANAGERS_MAX).collect()
     }
 
     /// With `is_urgent`, it opens new connections, because one from before a partition may hang for seconds.

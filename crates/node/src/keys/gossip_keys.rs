@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) async fn publish(mut membership: watch::Receiver<Membership>, gossip: Gossip) {
     loop {
         let keys = membership.borrow_and_update().gossip_keys.clone();
-        let mut metadata = compact::map([(metadata_key::GOSSIP_KEYS, format_ids(&keys))]);
+        let mut metadata = BTreeMap::from([(metadata_key::GOSSIP_KEYS, format_ids(&keys))]);
         let usage = gossip.key_usage();
         if usage.is_exhausted() {
             metadata.insert(metadata_key::GOSSIP_KEY_EXHAUSTED, usage.key_id.to_string());
@@ -40,7 +40,7 @@ pub(crate) async fn publish(mut membership: watch::Receiver<Membership>, gossip:
 /// Returns the node's gossip status for the API.
 pub(crate) fn view(gossip: &Gossip, membership: &Membership) -> api::GossipView {
     let (c, usage) = (gossip.counters(), gossip.key_usage());
-    let counters = compact::map([
+    let counters = BTreeMap::from([
         ("Sent", c.sent),
         ("Received", c.received),
         ("Messages", c.messages),

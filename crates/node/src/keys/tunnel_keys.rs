@@ -1,7 +1,6 @@
 //! Tells the leader, through gossip, which keys this node has for encrypted networks. Only the key IDs are sent.
 
 use crate::keys::gossip_keys::format_ids;
-use compact::Collect;
 use control::key_ring::KeyReport;
 use gossip::{Gossip, metadata_key};
 use network::DesiredNetworks;
@@ -29,7 +28,7 @@ pub(crate) async fn publish(mut desired: watch::Receiver<Option<Arc<DesiredNetwo
 /// Returns the list of key IDs if it is the same for every encrypted network. Returns `None` if the lists differ or no
 /// network is encrypted.
 fn common_key_ids(desired: &DesiredNetworks) -> Option<String> {
-    let mut found: BTreeSet<String> = desired.keys.values().map(|record| format_ids(&record.keys)).collect_set();
+    let mut found: BTreeSet<String> = desired.keys.values().map(|record| format_ids(&record.keys)).collect();
     found.pop_first().filter(|_| found.is_empty())
 }
 

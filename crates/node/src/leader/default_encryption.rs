@@ -2,14 +2,13 @@
 //! tunnel's port. Without that test, the switch would end their traffic.
 
 use crate::agent_calls;
-use compact::Collect;
 use control::encryption::{can_be_tested, enable_by_default};
 use diagnostics::why::connectivity::{ProbeFailure, ProbeResponse, encryption_faults, plan_encryption_probes};
 use dispatcher::{ExecCalls, Relay};
 use futures::future::join_all;
 use model::{Cluster, NodeId, ProbeRequest, Timestamp};
 use seams::{Env, RandExt as _};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::{Snapshot, StoreClient, Transaction};
 use tokio::time::{sleep, timeout};
@@ -51,7 +50,7 @@ pub(super) async fn run(store: &dyn StoreClient, calls: &Relay<ExecCalls>, env: 
 async fn test(state: &Snapshot, calls: &Relay<ExecCalls>, env: &Env) -> Vec<String> {
     let plan = plan_encryption_probes(state, &BTreeSet::new(), &env.rand.id25());
     let reports = join_all(plan.requests.iter().map(|(node, request)| ask(calls, node, request))).await;
-    encryption_faults(state, &plan, &reports.into_iter().collect_map())
+    encryption_faults(state, &plan, &reports.into_iter().collect::<BTreeMap<_, _>>())
 }
 
 async fn ask(calls: &Relay<ExecCalls>, node: &NodeId, request: &ProbeRequest) -> (NodeId, ProbeResponse) {

@@ -3,7 +3,6 @@
 
 use super::proxy_probes::ask;
 use acme::route_dns::{failing_provider, reaches_provider, wait_for_successors};
-use compact::Collect;
 use dispatcher::{ExecCalls, Relay};
 use futures::future::join_all;
 use model::{NodeId, ProxyProbe};
@@ -41,5 +40,9 @@ async fn compare_managers(store: &dyn StoreClient, calls: &Relay<ExecCalls>, net
     let request = ProxyProbe { provider: Some(provider), ..ProxyProbe::default() };
     let reports = join_all(managers.iter().map(|(node, _)| ask(calls, node, &request))).await;
     let results = managers.iter().zip(reports);
-    Some(results.filter_map(|((_, raft_id), report)| report?.1.reaches_provider.then_some(*raft_id)).collect_set())
+    Some(
+        results
+            .filter_map(|((_, raft_id), report)| report?.1.reaches_provider.then_some(*raft_id))
+            .collect::<BTreeSet<_>>(),
+    )
 }

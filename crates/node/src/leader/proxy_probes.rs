@@ -1,12 +1,12 @@
 //! Sends the probes that [`features::route_dns`] plans to the nodes, and stores its conclusions.
 
 use crate::agent_calls;
-use compact::Collect;
 use dispatcher::{ExecCalls, Relay};
 use features::route_dns::{ProbeJudge, ProbedProxies, plan_probes, probed_proxies};
 use futures::future::join_all;
 use model::{NodeId, ProxyProbe, ProxyProbeReport, Timestamp};
 use seams::Clock;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use store::StoreClient;
@@ -34,7 +34,8 @@ pub(crate) async fn run(store: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, call
             plan_probes(&snapshot, proxies)
         };
         let reports = join_all(round.requests.iter().map(|(node, request)| ask(&calls, node, request))).await;
-        let (reports, now) = (reports.into_iter().flatten().collect_map(), Timestamp::from_unix(clock.unix_now()));
+        let (reports, now) =
+            (reports.into_iter().flatten().collect::<BTreeMap<_, _>>(), Timestamp::from_unix(clock.unix_now()));
         due = Instant::now() + IDLE_PAUSE;
         let transaction = judge.judge(&store.local(), &round, &reports, now);
         if let Some(transaction) = transaction

@@ -3,7 +3,6 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use compact::Collect;
 use control::load::{HistoryRecord, Intervals, SharedLoad, Subject};
 use futures::FutureExt as _;
 use futures::future::FusedFuture as _;
@@ -148,7 +147,7 @@ impl pb::usage_server::Usage for UsageService {
 
 fn schedule(snapshot: &Snapshot, node: &NodeId) -> pb::Schedule {
     let intervals = Intervals::of(snapshot);
-    let ids: BTreeSet<_> = snapshot.tasks_on_node(node).map(|task| &task.service_id).collect_set();
+    let ids: BTreeSet<_> = snapshot.tasks_on_node(node).map(|task| &task.service_id).collect();
     let services = ids.into_iter().filter_map(|id| snapshot.service(id));
     let autoscaled = services.filter(|service| control::autoscale::is_requested(&service.spec));
     pb::Schedule {

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use rpc::Channels;
 use rpc::proto::cluster::{FindInstancesRequest, Instance, Instances};
 use seams::{Disk, Tasks};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -217,7 +217,7 @@ impl CloneGuard {
         let membership = self.membership.borrow().clone();
         let moved = membership.host.moved;
         let previous = moved.map(|moved| moved.advertised).or(membership.host.retired.filter(|_| self.is_alone()));
-        let previous = previous.filter(|_| self.is_manager()).into_iter().flat_map(compact::set);
+        let previous = previous.filter(|_| self.is_manager()).into_iter().flat_map(BTreeSet::from);
         let addrs = membership.other_managers().map(|known| known.addr).chain(previous);
         let channels: Vec<Channel> = addrs.filter_map(|addr| self.channels.manager(&addr.to_string()).ok()).collect();
         let is_first = moved.is_some() && !self.has_asked.load(Ordering::Relaxed);

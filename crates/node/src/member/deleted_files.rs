@@ -4,6 +4,7 @@
 use super::Member;
 use crate::manager::Manager;
 use raft::StateLoss;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ impl Member {
 
     /// Does the last check of an only manager that has stopped.
     pub(super) async fn replace_deleted_files(&self, manager: &Manager) {
-        if manager.raft.view().voters == compact::set([manager.raft.raft_id()])
+        if manager.raft.view().voters == BTreeSet::from([manager.raft.raft_id()])
             && self.state_loss().is_none()
             && self.check_files().await
             && let Err(error) = self.rewrite_from_memory(manager).await

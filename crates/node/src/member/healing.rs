@@ -15,6 +15,7 @@ use control::history::{HistoryReport, ManagerStep, Round, Verdict, describe_fork
 use futures::future::select_ok;
 use raft::{LogPosition, MemoryLog, OfflineStorage, OpenLogError, StartError, StateLoss};
 use rpc::proto::cluster::{FindLocalInstancesRequest, ReadIndexRequest, read_index_response::Outcome};
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::io;
 use std::path::PathBuf;
@@ -229,7 +230,7 @@ impl Member {
         if let StateLoss::Revoked { .. } = loss {
             self.forget_position().await;
         }
-        if loss == StateLoss::Damaged && view.voters == compact::set([view.raft_id]) {
+        if loss == StateLoss::Damaged && view.voters == BTreeSet::from([view.raft_id]) {
             while let Err(error) = self.rewrite_from_memory(manager).await {
                 tracing::error!(%error, "failed to replace the damaged Raft log; retrying. A restart may lose the swarm's state");
                 tokio::time::sleep(START_RETRY_DELAY).await;

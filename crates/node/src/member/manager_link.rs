@@ -9,7 +9,6 @@ use crate::storage::state::Membership;
 use agent::{ManagerConnector, ManagerUnreachable};
 use async_trait::async_trait;
 use ca::Identity;
-use compact::Sort;
 use futures::future::select_ok;
 use images::ImagePeer;
 use model::{
@@ -332,7 +331,7 @@ impl ManagerConnector for ManagerLink {
         // Try the manager of the current session first, because it is known to be reachable. This also spreads the
         // downloads, since nodes have their sessions with different managers.
         let current = *self.current.lock();
-        managers.sort_compact_by_key(|addr| Some(*addr) != current);
+        managers.sort_by_key(|addr| Some(*addr) != current);
         managers
             .into_iter()
             .map(|addr| image_rpc::client(self.dial_addr(addr), &self.channels, &self.transfers))

@@ -29,7 +29,6 @@ use crate::member::manager_link::ManagerLink;
 use crate::member::probe::Prober;
 use crate::storage::disk_keys::DiskKeys;
 use crate::storage::state::{Layout, Membership};
-use compact::Collect;
 use features::standby::lease;
 use futures::future::OptionFuture;
 
@@ -340,7 +339,7 @@ impl Member {
             missing_since.insert(node.clone(), since);
             (node.clone(), (since.elapsed() >= UNREACHABLE_AFTER).then_some(false))
         };
-        nodes.map(liveness).collect_map()
+        nodes.map(liveness).collect()
     }
 
     /// Records when each manager disappears from gossip, so that the first `node ls` afterward knows for how long.
@@ -627,7 +626,7 @@ async fn start_gossip(
 /// Returns the managers' gossip addresses. All nodes use the same port, as in Docker.
 fn seeds(m: &Membership) -> BTreeSet<SocketAddr> {
     let others = m.managers.iter().filter(|k| k.addr != m.advertise_addr);
-    others.map(|k| SocketAddr::new(k.addr.ip(), m.gossip_port)).collect_set()
+    others.map(|k| SocketAddr::new(k.addr.ip(), m.gossip_port)).collect()
 }
 
 /// Returns a watch whose value is derived from another watch.

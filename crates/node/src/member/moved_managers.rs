@@ -4,10 +4,10 @@
 use super::{Member, REQUEST_TIMEOUT, seeds};
 use crate::manager::Manager;
 use crate::storage::state::Membership;
-use compact::Collect;
 use gossip::metadata_key;
 use model::{ManagerStatus, Node, NodeId, Role, Timestamp};
 use rpc::proto::ca::GetRootCertificateRequest;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ impl Member {
             let workers = state.nodes().filter(|node| node.manager.is_none()).take(WORKER_SEEDS_MAX);
             let addrs = workers
                 .filter_map(|node| Some(SocketAddr::new(node.status.addr.parse().ok()?, membership.gossip_port)));
-            self.gossip.set_seeds(addrs.chain(seeds(&membership)).collect_set());
+            self.gossip.set_seeds(addrs.chain(seeds(&membership)).collect::<BTreeSet<_>>());
         }
         let Some(node) = outdated else { return Ok(()) };
         let mut tx = Transaction::new(Timestamp::from_unix(self.context.env.clock.unix_now()));

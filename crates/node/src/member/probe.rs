@@ -5,7 +5,6 @@ use super::traffic_probe;
 use crate::addr::Interfaces;
 use crate::storage::state::Membership;
 use agent::NodeNetworks;
-use compact::Collect;
 use futures::future::join_all;
 use gossip::Gossip;
 use model::{DataPathReport, NodeId, PeerPath, ProbePeer, ProbeReport, ProbeRequest};
@@ -89,7 +88,7 @@ impl Prober {
         let managers = request.peers.iter().filter_map(|peer| Some((&peer.node, peer.control?)));
         let calls =
             managers.map(|(node, addr)| async move { (node.clone(), self.call_manager(node, addr).await.err()) });
-        join_all(calls).await.into_iter().collect_map()
+        join_all(calls).await.into_iter().collect()
     }
 
     async fn call_manager(&self, node: &NodeId, addr: SocketAddr) -> Result<(), String> {
@@ -179,7 +178,7 @@ impl Prober {
             exchange_probes(&*probes, request, &probe_payload(request, &node), &[shortest])
                 .await
                 .into_keys()
-                .collect_set(),
+                .collect::<BTreeSet<_>>(),
         )
     }
 
@@ -192,7 +191,7 @@ impl Prober {
         let addresses: Vec<IpAddr> = request.peers.iter().filter_map(|peer| peer.data_path).collect();
         let paths = self.networks.check_paths(addresses).await?;
         let path_of = |peer: &ProbePeer| Some((peer.node.clone(), *paths.get(&peer.data_path?)?));
-        Some(request.peers.iter().filter_map(path_of).collect_map())
+        Some(request.peers.iter().filter_map(path_of).collect::<BTreeMap<_, _>>())
     }
 }
 

@@ -3,11 +3,10 @@
 //! No probe sends a request, so none appears in a log or metric, or wakes a service that is scaled to zero.
 
 use crate::addr::Interfaces;
-use compact::Collect;
 use futures::future::join_all;
 use model::{ProxyProbe, ProxyProbeReport};
 use seams::Net;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -36,7 +35,7 @@ pub(crate) async fn run(
     let down = if !proxies.is_empty() || request.own.is_empty() { BTreeSet::new() } else { without_carrier() };
     let local = interfaces.addresses().into_iter().map(|(_, address)| address);
     let own = local.filter(|address| request.own.contains(address));
-    let links = own.map(|address| (address, !down.contains(&address))).collect_map();
+    let links = own.map(|address| (address, !down.contains(&address))).collect::<BTreeMap<_, _>>();
     ProxyProbeReport { proxies, tasks, links, reaches_provider: false }
 }
 
@@ -45,12 +44,7 @@ where
     F: Future<Output = io::Result<()>>,
 {
     let results = join_all(targets.iter().map(|target| timeout(TIMEOUT, probe(*target)))).await;
-    targets
-        .iter()
-        .zip(results)
-        .filter(|(_, result)| matches!(result, Ok(Ok(()))))
-        .map(|(target, _)| *target)
-        .collect_set()
+    targets.iter().zip(results).filter(|(_, result)| matches!(result, Ok(Ok(())))).map(|(target, _)| *target).collect()
 }
 
 /// Ends a new connection, and waits for the proxy to do the same. The kernel alone accepts for a proxy that hangs.
@@ -74,7 +68,10 @@ async fn ping(ingress: &dyn Net, task: IpAddr) -> io::Result<()> {
 fn without_carrier() -> BTreeSet<IpAddr> {
     let all = if_addrs::get_if_addrs().unwrap_or_default();
     let addresses = |is_up: bool| -> BTreeSet<IpAddr> {
-        all.iter().filter(|interface| interface.is_oper_up() == is_up).map(if_addrs::Interface::ip).collect_set()
+        all.iter()
+            .filter(|interface| interface.is_oper_up() == is_up)
+            .map(if_addrs::Interface::ip)
+            .collect::<BTreeSet<_>>()
     };
     &addresses(false) - &addresses(true)
 }

@@ -3,8 +3,7 @@
 use super::{Member, REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::manager::Manager;
 use api::SwarmError;
-use compact::Sort;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +63,7 @@ impl Member {
     /// current leader's address.
     async fn join_via_any(&self, raft: &raft::Raft, view: &raft::RaftView) -> Result<(), String> {
         let me = self.membership.borrow().advertise_addr.to_string();
-        let mut tried = compact::set([me]);
+        let mut tried = BTreeSet::from([me]);
         let mut queue = VecDeque::from(self.manager_addrs());
         if let Some((_, leader)) = view.leader_member() {
             queue.push_front(leader.addr);
@@ -116,7 +115,7 @@ impl Member {
     pub(super) fn manager_addrs(&self) -> Vec<String> {
         let membership = self.membership.borrow();
         let mut addrs: Vec<SocketAddr> = membership.managers.iter().map(|m| m.addr).collect();
-        addrs.sort_compact_by_key(|a| *a == membership.advertise_addr);
+        addrs.sort_by_key(|a| *a == membership.advertise_addr);
         addrs.iter().map(ToString::to_string).collect()
     }
 

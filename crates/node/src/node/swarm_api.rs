@@ -11,7 +11,6 @@ use api::{
     SwarmError, TlsInfo,
 };
 use async_trait::async_trait;
-use compact::Collect;
 use dispatcher::RelayError;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -113,7 +112,7 @@ impl Swarm for Node {
         });
         Some(RaftView {
             leader: view.leader_member().and_then(|(_, m)| m.node_id.parse().ok()),
-            managers: managers.collect_map(),
+            managers: managers.collect(),
         })
     }
 
@@ -330,7 +329,7 @@ fn to_reachability(is_reachable: bool) -> Reachability {
 /// Converts a log line. A line without details inherits those of the previous line.
 fn convert_line(l: rpc::proto::logs::LogLine, details: &mut Arc<BTreeMap<String, String>>) -> LogLine {
     if !l.details.is_empty() {
-        *details = Arc::new(l.details.into_iter().collect_map());
+        *details = Arc::new(l.details.into_iter().collect::<BTreeMap<_, _>>());
     }
     LogLine { stderr: l.stream == 2, at_unix_ns: l.at_unix_ns, data: l.data.into(), details: details.clone() }
 }

@@ -4,13 +4,13 @@
 use super::histories::{self, Choice, History};
 use super::lost_nodes::Loss;
 use backup_file::{BACKUP_BYTES_MAX, Backup, BackupError, BackupKey};
-use compact::Collect;
 use control::backup_settings::RecoveryFile;
 use control::volume_location::node_name;
 use futures::future::join_all;
 use model::{BackupInfo, BackupRepository, Cluster, ClusterId, HistoryChoice, Recovery, Timestamp};
 use restic::{Restic, Subject};
 use seams::Env;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -110,7 +110,7 @@ pub(crate) async fn find_state(request: RecoveryRequest, work_dir: &Path, env: &
         notes,
         ..Recovery::default()
     };
-    let loss = Loss { hostnames, backed_up: backed_up.collect_set(), file: file.clone(), recovery };
+    let loss = Loss { hostnames, backed_up: backed_up.collect(), file: file.clone(), recovery };
     Ok(Found::State(Box::new((backup, loss))))
 }
 
@@ -121,7 +121,7 @@ fn format_time(time: Timestamp) -> String {
 fn describe(history: &History, state: &Result<Readable, String>) -> HistoryChoice {
     let details = match state {
         Ok(Readable { backup: Backup { state, .. }, .. }) => {
-            let names = Vec::from_iter(state.nodes().map(|node| node_name(state, &node.id)).collect_set());
+            let names = Vec::from_iter(state.nodes().map(|node| node_name(state, &node.id)).collect::<BTreeSet<_>>());
             format!("nodes {}", names[..names.len().min(5)].join(", "))
         }
         Err(reason) => format!("cannot be read: {reason}"),
@@ -154,7 +154,7 @@ impl Reader<'_> {
     ) -> Result<(Vec<History>, Vec<Result<Readable, String>>), String> {
         let states = || all.iter().filter(|(subject, _)| *subject == Subject::SwarmState).map(|(_, info)| info);
         let (mut histories, mut results) = (Vec::new(), Vec::new());
-        for id in states().map(|info| &info.swarm).collect_set() {
+        for id in states().map(|info| &info.swarm).collect::<BTreeSet<_>>() {
             let newest_first: Vec<&BackupInfo> = states().rev().filter(|info| info.swarm == *id).collect();
             let Some(result) = self.read_newest(&newest_first).await? else { continue };
             let cluster = result.as_ref().ok().and_then(|readable| readable.backup.state.cluster());

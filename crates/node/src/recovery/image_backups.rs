@@ -8,7 +8,6 @@
 
 use crate::storage::raft_store::RaftStore;
 use crate::storage::state::Layout;
-use compact::{Collect, Sort};
 use control::backup_settings::credentials;
 use features::backed_up_images;
 use images::{CHUNK_BYTES, ImageError, ImagePeer as _, Repository};
@@ -184,7 +183,7 @@ impl ImageBackups {
         if self.lacking(&Wanted::of(state, &BTreeSet::new())).await?.is_empty() {
             return Ok(());
         }
-        let available: BTreeSet<Digest> = self.images.copies().await.into_values().flatten().collect_set();
+        let available: BTreeSet<Digest> = self.images.copies().await.into_values().flatten().collect();
         let wanted = Wanted::of(state, &available);
         if self.lacking(&wanted).await?.is_empty() {
             return Ok(());
@@ -193,7 +192,7 @@ impl ImageBackups {
         backups.retain(|backup| cluster.has_in_history(backup) && backup.files > 0);
         // A restored state can be of any age. Its images are in the backups around the last one that it records.
         let last = cluster.state_backup.last_success.as_ref().map(|backup| backup.time).unwrap_or_default();
-        backups.sort_compact_by_key(|backup| backup.time.since(last).max(last.since(backup.time)));
+        backups.sort_by_key(|backup| backup.time.since(last).max(last.since(backup.time)));
         let mut error = VolumeFailure::permanent(
             "no backup has the data of some images; push or remove those of which `swarmlite image ls` shows no copy",
         );

@@ -7,7 +7,6 @@
 
 use super::lost_volumes;
 use super::successors::Successors;
-use compact::Collect;
 use control::backup_settings::{REPOSITORY_LABEL, RecoveryFile, SwarmBackup, credentials};
 use control::change::{Rejection, node, secret, stop};
 use control::volume_location::bound_paths;
@@ -74,7 +73,7 @@ pub(crate) fn forget(
                     .flat_map(|stack| control::volume_location::names_of_path(stack, path));
                 is_wanted && names.into_iter().any(|name| backed_up.contains(&name))
             };
-            let lost_paths = service.spec.task.data_binds().filter(|path| !is_saved(path)).collect_set();
+            let lost_paths = service.spec.task.data_binds().filter(|path| !is_saved(path)).collect::<BTreeSet<_>>();
             note_host_paths(&state, service, &lost_paths, &mut recovery);
             note_unpinned_volumes(&state, service, &mut recovery);
             let waits = bound_paths(&state, service).iter().any(|path| lost_paths.contains(path.as_str()));
@@ -177,7 +176,8 @@ fn replace_volumes(state: &Snapshot, volumes: BTreeMap<VolumeName, Option<Volume
         let restarts = task.spec.restart_policy().condition() != RestartCondition::None;
         !restarts && task.is_active() && task.job_iteration.is_none()
     };
-    let stuck = state.tasks().filter(|task| is_never_replaced(task)).map(|task| &task.service_id).collect_set();
+    let stuck =
+        state.tasks().filter(|task| is_never_replaced(task)).map(|task| &task.service_id).collect::<BTreeSet<_>>();
     for task in state.tasks().filter(|task| stuck.contains(&task.service_id) || mounts_dropped_volume(task)) {
         tx.remove(&task.id, task.meta.version);
     }
@@ -308,7 +308,7 @@ fn prepare_cluster(state: &Snapshot, mut cluster: Cluster, hosts: &Successors, r
 fn stop_services(state: &Snapshot, recovery: &mut Recovery) -> Result<Transaction, Rejection> {
     let all = state.services().map(AsRef::as_ref).filter(|service: &&Service| service.progress.one_off.is_none());
     let (stopped, running): (Vec<&Service>, Vec<&Service>) = all.partition(|service| service.is_stopped());
-    let partly_stopped = stopped.into_iter().filter_map(stack_of).collect_set();
+    let partly_stopped = stopped.into_iter().filter_map(stack_of).collect::<BTreeSet<_>>();
     for service in &running {
         match stack_of(service).filter(|stack| !partly_stopped.contains(stack)) {
             Some(stack) => recovery.stopped_stacks.insert(stack.clone()),

@@ -1,7 +1,6 @@
 //! Decides what a recovery does with each volume of a swarm that has lost all its nodes.
 
 use super::successors::Successors;
-use compact::{Collect, Sort};
 use control::backup_settings::ServiceBackup;
 use control::volume_location::{Evidence, observe, on_node_loss};
 use control::volume_moves::group::{Group, current_copies, used_copies, users};
@@ -63,7 +62,7 @@ pub(super) fn plan(
     recovery.projects = projects(state, backed_up, successors, &recovery.volumes);
     // A node runs only a few restores at a time, so the longest ones start first.
     let bytes = |lost: &LostVolume| state.volume(&lost.name)?.backup.last_success.as_ref()?.bytes;
-    recovery.volumes.sort_compact_by_key(|lost| Reverse(bytes(lost)));
+    recovery.volumes.sort_by_key(|lost| Reverse(bytes(lost)));
     records
 }
 
@@ -94,12 +93,12 @@ fn projects(
     nodes
         .into_iter()
         .filter_map(|(stack, nodes)| Some((stack.to_owned(), hosts.host_of(nodes.first()?).to_owned())))
-        .collect_map()
+        .collect()
 }
 
 fn services_of<'a>(state: &'a Snapshot, volume: &Volume) -> Vec<&'a Service> {
     let all = used_copies(state, volume).into_iter().flat_map(|copy| users(state, volume, Some(&copy.node)));
-    all.map(|user| (&user.service.spec.name, user.service.as_ref())).collect_map().into_values().collect()
+    all.map(|user| (&user.service.spec.name, user.service.as_ref())).collect::<BTreeMap<_, _>>().into_values().collect()
 }
 
 fn fate(state: &Snapshot, volume: &Volume, services: &[&Service], backed_up: &BTreeSet<VolumeName>) -> Fate {

@@ -1,7 +1,6 @@
 //! Decides which new host takes the place of each node of a lost swarm, and adapts the constraints that would otherwise
 //! select no node.
 
-use compact::Sort;
 use model::{Constraint, Node, NodeId, Role};
 use std::collections::BTreeMap;
 use store::Snapshot;
@@ -58,7 +57,7 @@ impl Successors {
         let mut successors = Successors { hosts: hostnames.iter().enumerate().map(host).collect(), old: Vec::new() };
         // A host with the name of an old node is reserved for that node.
         let is_renamed = |node: &Node| !hostnames.iter().any(|name| name == hostname(node));
-        nodes.sort_compact_by_key(|node| (is_renamed(node), node.spec.role == Role::Worker, hostname(node).to_owned()));
+        nodes.sort_by_key(|node| (is_renamed(node), node.spec.role == Role::Worker, hostname(node).to_owned()));
         nodes.into_iter().for_each(|node| successors.assign(node));
         successors
     }

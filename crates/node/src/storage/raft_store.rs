@@ -4,7 +4,6 @@
 use crate::storage::store_machine::decode_conflict;
 use async_trait::async_trait;
 use bytes::Bytes;
-use compact::Collect;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use raft::{Member, Raft, RaftView, TokioRuntime};
@@ -375,7 +374,9 @@ async fn request_read_index(
         Ok(response) => {
             let pb::ReadIndexResponse { outcome, behind: lagging } = response.into_inner();
             match outcome? {
-                pb::read_index_response::Outcome::Index(index) => Some((index, lagging.into_iter().collect_set())),
+                pb::read_index_response::Outcome::Index(index) => {
+                    Some((index, lagging.into_iter().collect::<BTreeSet<_>>()))
+                }
                 pb::read_index_response::Outcome::NotLeader(_) => None,
             }
         }

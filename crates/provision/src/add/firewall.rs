@@ -9,7 +9,6 @@ use crate::machine::{MAX_PARALLEL, Machine, SSH_LABEL, parallel_logins, run_all}
 use crate::setup::Target;
 use crate::ssh::Destination;
 use crate::{address, upgrade};
-use compact::Collect;
 use deploy::CommandError;
 use docker_api::{ClusterInfo, Node};
 use labels::ROUTE_NODES;
@@ -93,7 +92,11 @@ impl Plan {
         for (job, state) in jobs.iter().zip(&states) {
             let own = match nodes.iter().find(|node| is_node(job.facts, node)) {
                 Some(node) => addresses_of(node),
-                None => job.address.or_else(|| configured_address(job.facts, state, family)).into_iter().collect_set(),
+                None => job
+                    .address
+                    .or_else(|| configured_address(job.facts, state, family))
+                    .into_iter()
+                    .collect::<BTreeSet<_>>(),
             };
             if own.is_empty() {
                 let destination = &job.machine.destination;
@@ -101,8 +104,8 @@ impl Plan {
             }
             addresses.push(own);
         }
-        let named: BTreeSet<IpAddr> = addresses.iter().flatten().copied().collect_set();
-        let all: BTreeSet<IpAddr> = nodes.iter().flat_map(addresses_of).chain(named.iter().copied()).collect_set();
+        let named: BTreeSet<IpAddr> = addresses.iter().flatten().copied().collect();
+        let all: BTreeSet<IpAddr> = nodes.iter().flat_map(addresses_of).chain(named.iter().copied()).collect();
         for ((job, state), own) in jobs.iter().zip(&states).zip(&addresses) {
             let ports = Ports::of(state, nodes.iter().find(|node| is_node(job.facts, node)), data_path);
             let mut wanted = ports.rules(all.difference(own));
@@ -367,7 +370,7 @@ fn manager_address(node: &Node) -> Option<SocketAddr> {
 
 fn addresses_of(node: &Node) -> BTreeSet<IpAddr> {
     let addresses = [node.status.addr.parse::<IpAddr>().ok(), manager_address(node).map(|address| address.ip())];
-    addresses.into_iter().flatten().map(|ip| ip.to_canonical()).filter(|ip| !ip.is_unspecified()).collect_set()
+    addresses.into_iter().flatten().map(|ip| ip.to_canonical()).filter(|ip| !ip.is_unspecified()).collect()
 }
 
 /// Returns the address that `advertise-addr` in the daemon's configuration file selects.

@@ -9,7 +9,6 @@ use crate::context::Context;
 use crate::error::{cannot_read, with_advice};
 use crate::upgrade::health_problem;
 use bytes::Bytes;
-use compact::Collect;
 use deploy::CommandError;
 use docker_api::{ClusterInfo, Network, Node, SecretOrConfig};
 use migrate::{DockerSwarm, Findings, NodeIds};
@@ -161,7 +160,7 @@ fn match_nodes(
             },
         }
     }
-    if ids.values().collect_set().len() < ids.len() {
+    if ids.values().collect::<BTreeSet<_>>().len() < ids.len() {
         let is_shared = |new: &String| ids.values().filter(|other| *other == new).count() > 1;
         let names: Vec<&str> = ids.iter().filter(|(_, new)| is_shared(new)).map(|(id, _)| swarm.hostname(id)).collect();
         findings.blockers.push(format!(
@@ -180,8 +179,7 @@ fn match_nodes(
 /// Adds a blocker for each object in the target swarm that does not come from the export file. Such an object could
 /// conflict with an imported name, subnet or port.
 async fn check_is_unused(ctx: &dyn Context, swarm: &DockerSwarm, findings: &mut Findings) -> Result<(), CommandError> {
-    let mut imported: BTreeSet<String> =
-        swarm.dependency_requests().into_iter().map(|request| request.id).collect_set();
+    let mut imported: BTreeSet<String> = swarm.dependency_requests().into_iter().map(|request| request.id).collect();
     imported.extend(swarm.services.iter().map(|service| service.id.clone()));
     let networks = ctx.client().get::<Vec<Network>>("/networks", &[]).await?.into_iter();
     let mut existing: Vec<_> =

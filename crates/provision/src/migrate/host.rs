@@ -3,7 +3,6 @@
 
 use crate::machine::{COMMON, Machine};
 use base64::Engine as _;
-use compact::{Collect, Sort};
 use deploy::CommandError;
 use docker_api::client::escape;
 use docker_api::{Network, Service, SwarmInfo};
@@ -11,7 +10,7 @@ use migrate::{Container, DataKeys, DockerSwarm, Inventory, ReadError, raft};
 use seal::Key;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const STEPS: &str = include_str!("steps.sh");
@@ -151,15 +150,15 @@ impl Host<'_> {
         swarm.remove_orphaned_tasks();
         let plugins = format!("/services?filters={}", escape(r#"{"runtime":{"plugin":true}}"#));
         swarm.services.extend(self.get::<Vec<Service>>(&plugins).await?);
-        swarm.services.sort_compact_by(|a, b| a.spec.name.cmp(&b.spec.name));
+        swarm.services.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
         swarm.services.dedup_by(|a, b| a.id == b.id);
-        swarm.nodes.sort_compact_by(|a, b| a.description.hostname.cmp(&b.description.hostname));
+        swarm.nodes.sort_by(|a, b| a.description.hostname.cmp(&b.description.hostname));
         swarm.networks.retain(|network| network.scope == "swarm");
         // Services refer to the `host` and `bridge` networks by swarm-scoped IDs. The network list omits these IDs, so
         // look them up individually.
         let specs = swarm.services.iter().flat_map(|service| service.previous_spec.iter().chain([&service.spec]));
         let attachments = specs.flat_map(|spec| spec.networks.iter().chain(&spec.task_template.networks));
-        for id in attachments.map(|attachment| &attachment.target).collect_set() {
+        for id in attachments.map(|attachment| &attachment.target).collect::<BTreeSet<_>>() {
             if swarm.networks.iter().all(|network| network.id != *id) {
                 swarm.networks.extend(self.find::<Network>(&format!("/networks/{}", escape(id))).await?);
             }
@@ -230,7 +229,7 @@ impl Host<'_> {
         }
         let networks: Value = self.get("/networks").await?;
         inventory.local_networks =
-            items(&networks).filter(|n| n["Scope"] == "local").map(|n| text(&n["Name"])).collect_set();
+            items(&networks).filter(|n| n["Scope"] == "local").map(|n| text(&n["Name"])).collect();
         let gateway = items(&networks).filter(|network| network["Name"] == migrate::GATEWAY_BRIDGE);
         inventory.gateway_subnets =
             gateway.flat_map(|n| items(&n["IPAM"]["Config"])).map(|c| text(&c["Subnet"])).collect();
@@ -250,9 +249,7 @@ impl Host<'_> {
                 name: text(&container["Names"][0]).trim_start_matches('/').into(),
                 service: container["Labels"]["com.docker.swarm.service.name"].as_str().map(Into::into),
                 networks: networks.into_iter().flat_map(|networks| networks.keys().cloned()).collect(),
-                anonymous_volumes: mounts
-                    .map(|mount| (text(&mount["Destination"]), text(&mount["Name"])))
-                    .collect_map(),
+                anonymous_volumes: mounts.map(|mount| (text(&mount["Destination"]), text(&mount["Name"]))).collect(),
                 mounts_engine_socket: items(&container["Mounts"])
                     .any(|m| text(&m["Source"]).ends_with("/run/docker.sock")),
             };

@@ -11,13 +11,13 @@ use crate::machine::{MAX_PARALLEL, Machine, run_all};
 use crate::setup::{Setup, Target, keeps_software};
 use crate::ssh::Destination;
 use crate::upgrade::health_problem;
-use compact::{Collect, Sort};
 use deploy::CommandError;
 use docker_api::{ClusterInfo, Node};
 use futures::StreamExt as _;
 use migrate::{DockerSwarm, Findings};
 use seal::Key;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 /// How many times to copy Docker's state before giving up because it keeps changing.
@@ -127,7 +127,7 @@ async fn discover(
         Member { node: node.clone(), destination: destination.unwrap_or_default(), ..Member::default() }
     };
     let mut members: Vec<Member> = swarm.nodes.iter().map(member).collect();
-    members.sort_compact_by_key(|member| member.node.id != info.swarm.node_id);
+    members.sort_by_key(|member| member.node.id != info.swarm.node_id);
     let key = unlock_key.unwrap_or_else(|| Key::generate(&seams::real::OsRand));
     let mut migration = Migration::connect(ctx, manager, options, Record { swarm, members }, key).await?;
     let described = run_all(MAX_PARALLEL, migration.nodes().map(|(member, machine)| describe(&member.node, machine)));
@@ -166,7 +166,7 @@ async fn read_inventories(migration: &mut Migration) -> Result<(), CommandError>
     let inventories =
         run_all(MAX_PARALLEL, migration.nodes().map(|(_, machine)| Host::Remote(machine).inventory())).await?;
     let ids = migration.record.members.iter().map(|member| member.node.id.clone());
-    migration.record.swarm.inventories = ids.zip(inventories).collect_map();
+    migration.record.swarm.inventories = ids.zip(inventories).collect();
     Ok(())
 }
 
@@ -198,7 +198,7 @@ fn check(ctx: &dyn Context, options: &Options<'_>, swarm: &mut DockerSwarm) -> F
 /// live state. If no node finds a difference, the copies form a crash-consistent snapshot of the whole swarm.
 async fn save_state(ctx: &dyn Context, options: &Options<'_>, migration: &mut Migration) -> Result<(), CommandError> {
     let specs = |nodes: &[Node]| -> std::collections::BTreeMap<_, _> {
-        nodes.iter().map(|node| (node.id.clone(), node.spec.clone())).collect_map()
+        nodes.iter().map(|node| (node.id.clone(), node.spec.clone())).collect::<BTreeMap<_, _>>()
     };
     let changed =
         || CommandError::text("another client added, removed or updated a Docker node: run the command again");

@@ -1,7 +1,6 @@
 //! Checks whether a Docker swarm can be migrated, and reports the effects of the migration.
 
 use crate::context::Context;
-use compact::Collect;
 use convert::import::Rehearsal;
 use deploy::CommandError;
 use docker_api::{Failure, Service, ServiceSpec};
@@ -30,7 +29,7 @@ pub(super) fn check(ctx: &dyn Context, swarm: &mut DockerSwarm) -> Findings {
         let label = request.label();
         findings.blockers.extend(rehearsal.import(request).err().map(|error| format!("{label}: {}", reason(error))));
     }
-    let ids: NodeIds = swarm.nodes.iter().map(|node| (node.id.clone(), node.id.clone())).collect_map();
+    let ids: NodeIds = swarm.nodes.iter().map(|node| (node.id.clone(), node.id.clone())).collect();
     for index in 0..swarm.services.len() {
         let import = |swarm: &DockerSwarm| rehearsal.import(swarm.service_request(&swarm.services[index], &ids));
         let Err(first) = import(swarm) else { continue };
@@ -57,7 +56,11 @@ pub(super) fn imported_specs(
         let rehearsal = Rehearsal::new(swarm.init_request(), ctx.unix_now())?;
         let services = swarm.services.iter().map(|service| swarm.service_request(service, ids));
         swarm.dependency_requests().into_iter().chain(services).try_for_each(|request| rehearsal.import(request))?;
-        Ok(swarm.services.iter().filter_map(|s| Some((s.id.clone(), rehearsal.service_spec(&s.id)?))).collect_map())
+        Ok(swarm
+            .services
+            .iter()
+            .filter_map(|s| Some((s.id.clone(), rehearsal.service_spec(&s.id)?)))
+            .collect::<BTreeMap<_, _>>())
     };
     specs().map_err(|failure: Failure| CommandError::text(docker_api::client::without_rpc_prefix(&failure.message)))
 }
@@ -65,9 +68,8 @@ pub(super) fn imported_specs(
 /// Reports what is carried over, and what is different afterward.
 pub(super) fn show(ctx: &dyn Context, swarm: &DockerSwarm, findings: &Findings) -> Result<(), CommandError> {
     let stacks: BTreeSet<_> =
-        swarm.services.iter().filter_map(|service| service.spec.labels.get("com.docker.stack.namespace")).collect_set();
-    let logins: BTreeSet<_> =
-        swarm.logins.values().flatten().map(|login| &login.0).filter(|l| !l.is_empty()).collect_set();
+        swarm.services.iter().filter_map(|service| service.spec.labels.get("com.docker.stack.namespace")).collect();
+    let logins: BTreeSet<_> = swarm.logins.values().flatten().map(|login| &login.0).filter(|l| !l.is_empty()).collect();
     let counts = [
         (swarm.nodes.len(), "node"),
         (stacks.len(), "stack"),

@@ -5,7 +5,6 @@ use super::migration::{DIRECTORY, MAX_NODES, Member, Migration, Phase, new_node_
 use super::{Options, import};
 use crate::context::Context;
 use crate::machine::{Machine, SSH_LABEL, run_all};
-use compact::Collect;
 use deploy::CommandError;
 use docker_api::InitRequest;
 use migrate::NodeIds;
@@ -42,7 +41,7 @@ pub(super) async fn run(
     let join_all = |role, limit| run_all(limit, with_role(role).map(|(member, machine)| join(ctx, member, machine)));
     // Each new manager changes the quorum, so they join one at a time.
     let (managers, workers) = tokio::join!(join_all("manager", 1), join_all("worker", MAX_NODES));
-    let ids: NodeIds = managers?.into_iter().chain(workers?).collect_map();
+    let ids: NodeIds = managers?.into_iter().chain(workers?).collect();
 
     let managers: Vec<_> = with_role("manager").map(|(_, machine)| machine.destination.clone()).collect();
     let created: docker_api::ClusterInfo = ctx.client().get("/swarm", &[]).await?;

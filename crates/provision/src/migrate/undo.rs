@@ -7,10 +7,10 @@ use super::{Options, Outcome, prepare, report};
 use crate::context::Context;
 use crate::error::with_advice;
 use crate::machine::{POLL_INTERVAL, SSH_LABEL, run_all};
-use compact::Collect;
 use deploy::CommandError;
 use docker_api::{Node, Service, SwarmVolume, Task};
 use migrate::{DockerSwarm, NodeIds};
+use std::collections::BTreeMap;
 use tokio::time::{Instant, sleep};
 
 /// Undoes a migration from any phase. `ctx` is connected to the Swarmlite daemon on the manager that the user named.
@@ -71,7 +71,11 @@ pub(super) async fn run(
 /// Returns the Swarmlite IDs of the nodes that have joined the new swarm.
 async fn new_node_ids(migration: &Migration) -> Result<NodeIds, CommandError> {
     let found = run_all(MAX_NODES, migration.nodes().map(|(_, machine)| new_node_id(machine))).await?;
-    Ok(migration.nodes().zip(found).filter_map(|((m, _), id)| Some((m.node.id.clone(), id?))).collect_map())
+    Ok(migration
+        .nodes()
+        .zip(found)
+        .filter_map(|((m, _), id)| Some((m.node.id.clone(), id?)))
+        .collect::<BTreeMap<_, _>>())
 }
 
 /// Returns a line for each change that was made in Swarmlite since the migration.

@@ -7,7 +7,6 @@ use crate::add::{Survey, encrypts_all};
 use crate::context::Context;
 use crate::facts::Facts;
 use crate::machine::{MAX_PARALLEL, Machine, run_all};
-use compact::Collect;
 use deploy::CommandError;
 use docker_api::{ClusterInfo, Node, RouteDns, ServiceReport, StackReport, StatusReport};
 use model::{RouteAnswer, is_internet_address};
@@ -87,7 +86,7 @@ pub(super) async fn wait(ctx: &dyn Context, survey: &Survey, expects_failures: b
         let services = || status.stacks.iter().flat_map(|stack| stack.services.iter().map(move |own| (stack, own)));
         let mut problems: Vec<String> =
             services().filter(|(_, own)| !is_up(own)).map(|(_, own)| explain(own)).collect();
-        let urls = services().flat_map(|(stack, service)| probed_urls(stack, service)).collect_set();
+        let urls = services().flat_map(|(stack, service)| probed_urls(stack, service)).collect::<BTreeSet<_>>();
         let urls: Vec<String> = urls.difference(&answered).cloned().collect();
         for urls in urls.chunks(URLS_MAX) {
             let answers = run_all(MAX_PARALLEL, survey.machines.iter().map(|machine| probe(machine, urls))).await?;
@@ -145,7 +144,7 @@ async fn describe(
         sites.ports.extend(service.ports.iter().map(|port| (service.name.clone(), port.clone())));
     }
     let is_maintained = |host: &str| dns.names.iter().any(|own| own.name == host);
-    sites.hosts = sites.urls.iter().map(|url| (host_of(url).to_owned(), is_maintained(host_of(url)))).collect_map();
+    sites.hosts = sites.urls.iter().map(|url| (host_of(url).to_owned(), is_maintained(host_of(url)))).collect();
     if let Some(url) = url {
         let probes = survey.machines.iter().map(|machine| probe(machine, std::slice::from_ref(url)));
         let answers = run_all(MAX_PARALLEL, probes).await?;

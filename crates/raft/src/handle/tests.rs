@@ -8,6 +8,7 @@ use crate::types::{Entry, LogId, SnapshotMeta, Vote};
 use crate::{ApplyError, MemoryLog, SnapshotFn};
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
+use std::collections::BTreeMap;
 use tokio::time::{Instant, sleep};
 
 const LIMIT: Duration = Duration::from_secs(1);
@@ -55,7 +56,7 @@ async fn start(raft_id: u64, transport: impl PeerTransport) -> Raft {
 async fn leader_of_two() -> Raft {
     let leader = start(1, Link(start(2, Nothing).await)).await;
     let member = |id: u64| (id, Member { addr: format!("192.0.2.{id}:2377"), node_id: id.to_string() });
-    leader.inner.initialize(compact::map([member(1), member(2)])).await.unwrap();
+    leader.inner.initialize(BTreeMap::from([member(1), member(2)])).await.unwrap();
     sleep(LIMIT * 2 + Duration::from_millis(30)).await;
     leader
 }

@@ -2,7 +2,6 @@
 
 use super::reader::Field;
 use super::{Stack, StackScope, StackService};
-use compact::Collect;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Stack {
@@ -18,7 +17,7 @@ impl Stack {
 /// order of `all`.
 pub(super) fn check(scope: StackScope<'_>, all: &[StackService], entries: &[(&str, Field<'_>)]) {
     let with_build = entries.iter().filter(|(_, field)| field.node.get("build").is_some());
-    let with_build: BTreeSet<String> = with_build.map(|(key, _)| scope.service(key)).collect_set();
+    let with_build: BTreeSet<String> = with_build.map(|(key, _)| scope.service(key)).collect();
     for (service, (_, field)) in all.iter().zip(entries) {
         for key in bases(service).filter(|name| !with_build.contains(*name)).map(|name| scope.key(name)) {
             field.error(format_args!(
@@ -44,7 +43,7 @@ fn bases(service: &StackService) -> impl Iterator<Item = &String> {
 /// Returns the positions of the services in build order. If there is a cycle, also returns a service in it and its
 /// base. The search has its own stack, so that a long chain cannot overflow the thread's.
 fn sort(all: &[StackService]) -> (Vec<usize>, Option<(usize, usize)>) {
-    let positions: BTreeMap<&String, usize> = all.iter().enumerate().map(|(at, s)| (&s.spec.name, at)).collect_map();
+    let positions: BTreeMap<&String, usize> = all.iter().enumerate().map(|(at, s)| (&s.spec.name, at)).collect();
     let bases_of =
         |at: usize| -> Vec<usize> { bases(&all[at]).filter_map(|name| positions.get(name).copied()).collect() };
     let (mut is_seen, mut is_done) = (vec![false; all.len()], vec![false; all.len()]);

@@ -5,7 +5,6 @@ use crate::file_source::Variables;
 use crate::paths::ProjectDirectory;
 use crate::secret_use::COMMAND_KEY;
 use crate::tree::{Node, Value};
-use compact::Collect;
 use docker_api::Data;
 use std::collections::BTreeMap;
 
@@ -25,7 +24,9 @@ enum SecretSource {
 /// Returns the top-level secrets of a loaded file.
 pub(super) fn definitions(tree: &Node) -> SecretDefinitions<'_> {
     match tree.get("secrets").map(|node| &node.value) {
-        Some(Value::Map(entries)) => entries.iter().map(|entry| (entry.key.as_str(), &entry.node)).collect_map(),
+        Some(Value::Map(entries)) => {
+            entries.iter().map(|entry| (entry.key.as_str(), &entry.node)).collect::<BTreeMap<_, _>>()
+        }
         _ => BTreeMap::new(),
     }
 }

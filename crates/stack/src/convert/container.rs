@@ -3,7 +3,6 @@
 use super::reader::{Field, Section};
 use super::words::words;
 use super::{Definitions, Dialect, StackScope, files, mounts};
-use compact::{Collect, Sort};
 use docker_api::{
     AppArmorOptions, ContainerSpec, CredentialSpec, DnsConfig, HealthConfig, Privileges, SeLinuxContext,
     SeccompOptions, Ulimit,
@@ -105,7 +104,7 @@ pub(super) fn environment(scope: StackScope<'_>, field: Option<Field<'_>>) -> Ve
         None => key,
     };
     let mut pairs: Vec<String> = field.map(|field| field.pairs()).unwrap_or_default().into_iter().map(pair).collect();
-    pairs.sort_compact();
+    pairs.sort();
     pairs
 }
 
@@ -186,7 +185,7 @@ fn health(field: &Field<'_>) -> HealthConfig {
 /// Returns the added and the dropped capabilities. A capability in both lists is added.
 fn capabilities(add: &[String], drop: &[String]) -> (Vec<String>, Vec<String>) {
     let all = |names: &[String]| -> BTreeSet<String> {
-        let names: BTreeSet<String> = names.iter().map(|name| full_name(name)).collect_set();
+        let names: BTreeSet<String> = names.iter().map(|name| full_name(name)).collect();
         if names.contains(ALL) { [ALL.to_owned()].into() } else { names }
     };
     let (add, drop) = (all(add), all(drop));
@@ -216,7 +215,7 @@ fn ulimits(field: &Field<'_>) -> Vec<Ulimit> {
         };
         Some(Ulimit { name: name.to_owned(), hard, soft })
     };
-    let by_name: BTreeMap<&str, Field<'_>> = field.entries().into_iter().collect_map();
+    let by_name: BTreeMap<&str, Field<'_>> = field.entries().into_iter().collect();
     by_name.into_iter().filter_map(one).collect()
 }
 

@@ -2,8 +2,8 @@
 
 use super::reader::Field;
 use super::{DependencyCondition, Dialect, PullPolicy, StackScope, StackService};
-use compact::Collect;
 use docker_api::StartRules;
+use std::collections::BTreeSet;
 
 /// Returns a service that has only the dependencies of its key `depends_on`.
 pub(super) fn read(scope: StackScope<'_>, field: &Field<'_>) -> StackService {
@@ -53,7 +53,7 @@ pub(super) fn note_health_waits(scope: StackScope<'_>, all: &[StackService], ent
         let check = service.spec.task_template.container_spec.as_ref().and_then(|c| c.healthcheck.as_ref());
         check.is_some_and(|check| check.test.first().is_none_or(|word| word != "NONE"))
     };
-    let checked = all.iter().filter(has_check).map(|service| &service.spec.name).collect_set();
+    let checked = all.iter().filter(has_check).map(|service| &service.spec.name).collect::<BTreeSet<_>>();
     for (service, (_, field)) in all.iter().zip(entries) {
         if let Some(name) = service.started_dependencies().find(|name| checked.contains(name)) {
             field.note(format_args!(

@@ -5,7 +5,6 @@ use super::reader::{Field, Section, last_per_target};
 use super::{Definitions, StackScope, secret_command};
 use crate::file_source::Variables;
 use crate::secret_use::COMMAND_KEY;
-use compact::Sort;
 use docker_api::{ConfigReference, Data, Driver, FileTarget, SecretOrConfigSpec, SecretReference};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -142,7 +141,7 @@ fn file_references(kind: &str, known: &BTreeMap<String, String>, field: Option<F
     let references = items.into_iter().filter_map(|field| one(&field).map(|references| (field, references))).collect();
     let mut references: Vec<FileReference> = last_per_target(references, |(_, file): &FileReference| &file.name);
     // Sort the references. Otherwise, reordering them in the Compose file would change the spec and replace the tasks.
-    references.sort_compact_by(|(one, _), (other, _)| one.cmp(other));
+    references.sort_by(|(one, _), (other, _)| one.cmp(other));
     references
 }
 

@@ -2,7 +2,6 @@
 
 use super::reader::Field;
 use super::{DependencyCondition, Dialect, StackScope, StackService};
-use compact::Collect;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Applies the links of all services. `entries` holds their definitions, in the order of `all`.
@@ -12,7 +11,7 @@ pub(super) fn apply(
     entries: &[(&str, Field<'_>)],
     own_networks: &BTreeSet<&String>,
 ) {
-    let positions: BTreeMap<&str, usize> = entries.iter().enumerate().map(|(at, (key, _))| (*key, at)).collect_map();
+    let positions: BTreeMap<&str, usize> = entries.iter().enumerate().map(|(at, (key, _))| (*key, at)).collect();
     // The services that have each alias.
     let mut holders: BTreeMap<String, BTreeSet<usize>> = BTreeMap::new();
     for (at, service) in all.iter().enumerate() {
@@ -65,7 +64,8 @@ fn add_alias(
     alias: &str,
     own_networks: &BTreeSet<&String>,
 ) -> bool {
-    let joined = all[from].spec.task_template.networks.iter().map(|network| network.target.clone()).collect_set();
+    let joined =
+        all[from].spec.task_template.networks.iter().map(|network| network.target.clone()).collect::<BTreeSet<_>>();
     let networks = all[to].spec.task_template.networks.iter_mut();
     let shared = networks.filter(|network| joined.contains(&network.target) && !network.aliases.is_empty());
     // On an external network, other stacks would also see the alias.

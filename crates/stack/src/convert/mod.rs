@@ -32,7 +32,6 @@ pub use secret_env::SECRET_ENV_LABEL;
 use crate::file_source::Variables;
 use crate::secret_use::build_only_secrets;
 use crate::{Diagnostic, Dialect, FileSource, LoadedProject, Location, ProjectDirectory};
-use compact::Collect;
 use docker_api::Data;
 use docker_api::{NetworkCreate, SecretOrConfigSpec, ServiceSpec};
 use reader::{Field, Report};
@@ -270,7 +269,7 @@ fn check_names(all: &[StackService], entries: &[(&str, Field<'_>)]) {
 /// Checks that all dependencies are defined, and drops optional ones that are absent. `entries` holds the
 /// services' definitions, in the order of `all`.
 fn check_dependencies(scope: StackScope<'_>, all: &mut [StackService], entries: &[(&str, Field<'_>)]) {
-    let defined: BTreeSet<String> = all.iter().map(|service| service.spec.name.clone()).collect_set();
+    let defined: BTreeSet<String> = all.iter().map(|service| service.spec.name.clone()).collect();
     for (StackService { depends_on, optional, .. }, (_, field)) in all.iter_mut().zip(entries) {
         depends_on.retain(|name, _| defined.contains(name) || !optional.contains(name));
         for key in depends_on.keys().filter(|name| !defined.contains(*name)).map(|name| scope.key(name)) {
@@ -317,7 +316,7 @@ fn sort_by_dependencies(
 ) -> Vec<StackService> {
     /// The maximum number of services listed in a cycle error.
     const MAX_LISTED: usize = 20;
-    let positions: BTreeMap<&String, usize> = all.iter().enumerate().map(|(at, s)| (&s.spec.name, at)).collect_map();
+    let positions: BTreeMap<&String, usize> = all.iter().enumerate().map(|(at, s)| (&s.spec.name, at)).collect();
     let (mut blockers, mut dependents) = (vec![0_usize; all.len()], vec![Vec::new(); all.len()]);
     for (at, service) in all.iter().enumerate() {
         for before in service.depends_on.keys().filter_map(|name| positions.get(name)) {
@@ -325,7 +324,7 @@ fn sort_by_dependencies(
             dependents[*before].push(at);
         }
     }
-    let mut ready: BTreeSet<usize> = (0..all.len()).filter(|at| blockers[*at] == 0).collect_set();
+    let mut ready: BTreeSet<usize> = (0..all.len()).filter(|at| blockers[*at] == 0).collect();
     let mut left: Vec<Option<StackService>> = all.into_iter().map(Some).collect();
     let mut ordered = Vec::new();
     while let Some(next) = ready.pop_first() {

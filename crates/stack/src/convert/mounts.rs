@@ -4,7 +4,6 @@ use super::networks::resolve_name;
 use super::reader::{Field, Section, last_per_target};
 use super::{Definitions, StackScope};
 use crate::budget::weight_of_pairs;
-use compact::Collect;
 use docker_api::{BindOptions, ImageOptions, Mount, MountDriver, TmpfsOptions, VolumeOptions};
 use std::collections::BTreeMap;
 
@@ -53,7 +52,7 @@ pub(super) fn volumes(scope: StackScope<'_>, field: Option<Field<'_>>) -> BTreeM
         volume.end();
         (key.to_owned(), VolumeDefinition { name, create_options: (!is_external).then_some(create_options) })
     };
-    field.map(|field| field.entries()).unwrap_or_default().into_iter().map(one).collect_map()
+    field.map(|field| field.entries()).unwrap_or_default().into_iter().map(one).collect()
 }
 
 /// Converts a service's `volumes` and `tmpfs`.

@@ -3,7 +3,6 @@
 use super::reader::{Field, Section};
 use super::{Stack, StackScope, unsupported};
 use crate::budget::weight_of_text;
-use compact::{Collect, Sort};
 use docker_api::{Ipam, IpamConfig, NetworkAttachmentConfig, NetworkCreate};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +24,7 @@ pub(super) struct NetworkDefinition {
 pub(super) fn definitions(scope: StackScope<'_>, field: Option<Field<'_>>) -> BTreeMap<String, NetworkDefinition> {
     let entries = field.map(|field| field.entries()).unwrap_or_default();
     let mut known: BTreeMap<String, NetworkDefinition> =
-        entries.iter().map(|(key, field)| ((*key).to_owned(), definition(scope, key, field))).collect_map();
+        entries.iter().map(|(key, field)| ((*key).to_owned(), definition(scope, key, field))).collect();
     known.entry(DEFAULT_NETWORK.to_owned()).or_insert_with(|| {
         let name = scope.name(DEFAULT_NETWORK);
         NetworkDefinition { create: Some(new_network(scope, &name)), compose_name: name.clone(), name }
@@ -43,7 +42,7 @@ pub(super) fn definitions(scope: StackScope<'_>, field: Option<Field<'_>>) -> BT
 
 /// Returns the names of the networks that the stack creates.
 pub(super) fn own(known: &BTreeMap<String, NetworkDefinition>) -> BTreeSet<&String> {
-    known.values().filter(|network| network.create.is_some()).map(|network| &network.name).collect_set()
+    known.values().filter(|network| network.create.is_some()).map(|network| &network.name).collect()
 }
 
 fn name_in_swarm(compose_name: &str) -> String {
@@ -203,14 +202,14 @@ pub(super) fn attachments(
         NetworkAttachmentConfig { target, aliases, driver_opts }
     };
     let mut attachments: Vec<_> = named.into_iter().map(attachment).collect();
-    attachments.sort_compact_by(|a, b| a.target.cmp(&b.target));
+    attachments.sort_by(|a, b| a.target.cmp(&b.target));
     attachments
 }
 
 /// Adds a network to `stack` only if a service uses it. Unused networks are not created.
 pub(super) fn add_used(known: BTreeMap<String, NetworkDefinition>, stack: &mut Stack) {
     let attached = stack.services.iter().flat_map(|service| &service.spec.task_template.networks);
-    let attached: BTreeSet<&String> = attached.map(|at| &at.target).collect_set();
+    let attached: BTreeSet<&String> = attached.map(|at| &at.target).collect();
     // Two definitions may have the same `name`. The network is created from the first definition.
     let mut created = BTreeSet::new();
     for network in known.into_values() {

@@ -3,7 +3,6 @@
 
 use super::reader::Field;
 use super::{DependencyCondition, Dialect, StackService};
-use compact::Collect;
 use docker_api::{ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec};
 use std::collections::BTreeSet;
 
@@ -12,7 +11,7 @@ use std::collections::BTreeSet;
 pub(super) fn convert_to_jobs(dialect: Dialect, all: &mut [StackService], entries: &[(&str, Field<'_>)]) {
     let dependencies = all.iter().flat_map(|service| &service.depends_on);
     let awaited = dependencies.filter(|(_, condition)| **condition == DependencyCondition::Completed);
-    let awaited: BTreeSet<String> = awaited.map(|(name, _)| name.clone()).collect_set();
+    let awaited: BTreeSet<String> = awaited.map(|(name, _)| name.clone()).collect();
     for (StackService { spec, is_implied_job, .. }, (_, field)) in all.iter_mut().zip(entries) {
         if awaited.contains(&spec.name) {
             *is_implied_job = spec.mode.replicated.is_some() || spec.mode.global.is_some();

@@ -3,8 +3,8 @@
 
 use super::reader::Field;
 use super::{StackService, ports};
-use compact::Collect;
 use docker_api::{ContainerSpec, PortConfig};
+use std::collections::BTreeSet;
 
 /// The number of exposed ports that a label lists. A proxy uses only the lowest.
 const MAX_EXPOSED: usize = 64;
@@ -44,7 +44,7 @@ fn variable<'a>(container: &'a ContainerSpec, name: &str) -> Option<&'a str> {
 
 /// Lists the ports in `expose` and the targets of the published ports, as in `53/udp,80/tcp`.
 fn exposed_ports<'a>(service: &Field<'_>, published: impl Iterator<Item = &'a PortConfig>) -> String {
-    let mut all = published.map(|port| (port.target_port, port.protocol.clone())).collect_set();
+    let mut all = published.map(|port| (port.target_port, port.protocol.clone())).collect::<BTreeSet<_>>();
     for item in service.child("expose").iter().flat_map(Field::one_or_many).take(MAX_EXPOSED) {
         item.parse(|text| {
             let (range, protocol) = text.split_once('/').unwrap_or((text, "tcp"));

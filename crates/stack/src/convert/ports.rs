@@ -1,7 +1,6 @@
 //! Converts a Compose service's `ports` to the Docker API's `PortConfig` entries.
 
 use super::reader::Field;
-use compact::Sort;
 use docker_api::PortConfig;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -43,7 +42,7 @@ pub(super) fn ports(field: Option<Field<'_>>, explicit: &mut Vec<u16>) -> Vec<Po
         }
     }
     // Sort like the Docker CLI, so that reordering the file changes nothing.
-    ports.sort_compact_by_key(|port| port.published_port);
+    ports.sort_by_key(|port| port.published_port);
     without_repeats(ports)
 }
 

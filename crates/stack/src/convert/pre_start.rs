@@ -5,7 +5,6 @@ use super::reader::Field;
 use super::{
     Definitions, DependencyCondition, IMAGE_LABEL, PullPolicy, StackScope, StackService, container, secret_env,
 };
-use compact::{Collect, Sort};
 use docker_api::{
     ContainerSpec, EndpointSpec, GlobalService, HealthConfig, Privileges, ReplicatedJob, ResourceRequirements,
     RestartPolicy, ServiceMode, ServiceSpec, TaskSpec,
@@ -31,7 +30,7 @@ pub(super) fn add_jobs(
     entries: &[(&str, Field<'_>)],
     definitions: &Definitions,
 ) {
-    let taken: BTreeSet<String> = all.iter().map(|service| service.spec.name.clone()).collect_set();
+    let taken: BTreeSet<String> = all.iter().map(|service| service.spec.name.clone()).collect();
     let mut jobs = Vec::new();
     for (service, (_, field)) in all.iter_mut().zip(entries) {
         let Some(list) = field.child("pre_start") else { continue };
@@ -61,7 +60,7 @@ pub(super) fn add_jobs(
             let pull_policy = if has_same_image { service.pull_policy } else { PullPolicy::Unset };
             jobs.push(StackService { spec, depends_on, pull_policy, ..StackService::default() });
             last = Some((name, DependencyCondition::Completed));
-            depends_on = last.clone().into_iter().collect_map();
+            depends_on = last.clone().into_iter().collect::<BTreeMap<_, _>>();
         }
         service.depends_on.extend(last);
     }
@@ -166,12 +165,12 @@ fn inherit_variables(
         all.get(labels::SECRET_ENV).iter().flat_map(|list| list.split(',')).map(str::to_owned).collect()
     };
     let mut secrets = of_secrets(step_labels);
-    let own: BTreeSet<String> = step.env.iter().chain(&secrets).map(name).collect_set();
+    let own: BTreeSet<String> = step.env.iter().chain(&secrets).map(name).collect();
     for (list, inherited) in [(&mut step.env, plain), (&mut secrets, of_secrets(&service.labels))] {
         list.extend(inherited.into_iter().filter(|entry| !own.contains(&name(entry))));
-        list.sort_compact();
+        list.sort();
     }
-    let used: BTreeSet<&str> = secrets.iter().filter_map(|entry| Some(entry.split_once('=')?.1.trim())).collect_set();
+    let used: BTreeSet<&str> = secrets.iter().filter_map(|entry| Some(entry.split_once('=')?.1.trim())).collect();
     step.secrets.retain(|secret| {
         used.contains(secret.secret_name.as_str())
             || secret.file.as_ref().is_none_or(|file| !file.name.starts_with(secret_env::TARGET_PREFIX))

@@ -6,7 +6,6 @@ use crate::budget::Budget;
 use crate::key_path::shortened;
 use crate::tree::add_note;
 use crate::{Diagnostic, Dialect, Node, Value};
-use compact::Collect;
 use docker_api::GoDuration;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -248,15 +247,15 @@ impl<'a> Field<'a> {
                 Some((key, value)) => (key.to_owned(), Some(value.to_owned())),
                 None => (text, None),
             };
-            return self.texts().into_iter().map(pair).collect_map();
+            return self.texts().into_iter().map(pair).collect::<BTreeMap<_, _>>();
         }
         let value = |field: &Field<'_>| if field.is_null() { None } else { field.text() };
-        self.entries().iter().map(|(key, field)| ((*key).to_owned(), value(field))).collect_map()
+        self.entries().iter().map(|(key, field)| ((*key).to_owned(), value(field))).collect()
     }
 
     /// Like `pairs`, but a missing value is an empty string, as for labels.
     pub(super) fn labels(&self) -> BTreeMap<String, String> {
-        self.pairs().into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect_map()
+        self.pairs().into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect()
     }
 
     pub(super) fn section(&self) -> Section<'a> {

@@ -3,7 +3,6 @@
 use super::Stack;
 use super::reader::Field;
 use super::words::words;
-use compact::Collect;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Reads a program and its arguments from a list, or from a string that is split as in a shell.
@@ -21,7 +20,7 @@ pub(super) fn arguments(field: &Field<'_>) -> Vec<String> {
 /// Removes the secrets that have a command and that no service uses. `section` is the top-level `secrets` key, and
 /// `names` maps its keys to the secrets' names.
 pub(super) fn drop_unused(section: &Field<'_>, names: &BTreeMap<String, String>, stack: &mut Stack) {
-    let mut unused: BTreeSet<String> = stack.secret_commands.keys().cloned().collect_set();
+    let mut unused: BTreeSet<String> = stack.secret_commands.keys().cloned().collect();
     let containers = stack.services.iter().filter_map(|service| service.spec.task_template.container_spec.as_ref());
     for reference in containers.flat_map(|container| &container.secrets) {
         unused.remove(&reference.secret_name);

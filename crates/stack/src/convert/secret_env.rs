@@ -5,7 +5,6 @@ use super::Definitions;
 use super::reader::Field;
 use crate::secret_use::SECRET_SCHEME;
 use crate::tree::Value;
-use compact::{Collect, Sort};
 use docker_api::{ContainerSpec, FileTarget, SecretReference};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +26,7 @@ pub(super) fn convert(
     if secrets.is_empty() {
         return;
     }
-    let mut missing: BTreeSet<&str> = secrets.values().copied().collect_set();
+    let mut missing: BTreeSet<&str> = secrets.values().copied().collect();
     for reference in &container.secrets {
         missing.remove(reference.secret_name.as_str());
     }
@@ -36,7 +35,7 @@ pub(super) fn convert(
         let secret_name = name.to_owned();
         container.secrets.push(SecretReference { secret_name, file: Some(file), ..SecretReference::default() });
     }
-    container.secrets.sort_compact_by(|one, other| one.secret_name.cmp(&other.secret_name));
+    container.secrets.sort_by(|one, other| one.secret_name.cmp(&other.secret_name));
     let entries: Vec<String> = secrets.iter().map(|(variable, name)| format!("{variable}={name}")).collect();
     if labels.insert(SECRET_ENV_LABEL.to_owned(), entries.join(",")).is_some() {
         environment.error(format_args!(
@@ -52,7 +51,7 @@ fn take_variables<'d>(
     env: &mut Vec<String>,
 ) -> BTreeMap<String, &'d str> {
     let fields: BTreeMap<&str, Field<'_>> = match environment.node.value {
-        Value::Map(_) => environment.entries().into_iter().collect_map(),
+        Value::Map(_) => environment.entries().into_iter().collect::<BTreeMap<_, _>>(),
         _ => BTreeMap::new(),
     };
     let mut secrets = BTreeMap::new();

@@ -7,7 +7,6 @@ use super::reader::{Field, Section};
 use super::unsupported;
 use super::{Definitions, IMAGE_LABEL, StackScope, StackService, container, networks, ports, secret_env};
 use crate::file_source::Variables;
-use compact::Collect;
 use docker_api::{Driver, EndpointSpec, Limit, NetworkAttachmentConfig, Platform, ServiceSpec, TaskSpec};
 use model::ImageReference;
 use std::collections::BTreeMap;
@@ -109,7 +108,7 @@ pub(super) fn service(
                 || [labels::ROUTE, labels::RESTART_BACKOFF].iter().any(|start| label.starts_with(start))
         };
         let moved = container.labels.extract_if(.., |label, _| is_for_service(label) && !labels.contains_key(label));
-        labels.append(&mut moved.collect_map());
+        labels.append(&mut moved.collect::<BTreeMap<_, _>>());
     }
     let is_route = |label: &&String| {
         label.starts_with("traefik.") && !is_compose

@@ -5,13 +5,12 @@ use crate::Api;
 use crate::state::node_calls::collect_within;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use compact::Collect;
 use docker_api::{Failure, HostPath, HostPaths, HostPathsRequest, ProjectContainer, ProjectImage};
 use model::{
     DataFindings, DataQuery, FileVersions, ForeignContainer, ForeignImage, FoundData, MountKind, NodeId, VolumeName,
     VolumeRequest, VolumeResponse,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::Snapshot;
 
@@ -35,7 +34,7 @@ pub(crate) async fn find(api: &Api, mut request: Request) -> Result<Reply, Failu
     let nodes: Vec<NodeId> = state.nodes().map(|node| node.id.clone()).collect();
     let calls =
         nodes.into_iter().map(|node| async move { ask(api, state, &node, query).await.map(|found| (node, found)) });
-    let mut answers = collect_within(SEARCH_TIMEOUT, calls.collect()).await.into_iter().collect_map();
+    let mut answers = collect_within(SEARCH_TIMEOUT, calls.collect()).await.into_iter().collect::<BTreeMap<_, _>>();
     let mut result = HostPaths { searched: answers.len() as u64, ..HostPaths::default() };
     for node in state.nodes() {
         let name = node_queries::hostname(state, &node.id);
@@ -74,13 +73,13 @@ async fn ask(api: &Api, state: &Snapshot, node: &NodeId, query: &HostPathsReques
     let (request, limit) = if query.project.is_empty() {
         (VolumeRequest::FindPaths { paths: query.paths.clone() }, SEARCH_TIMEOUT)
     } else {
-        let (paths, project) = (query.paths.iter().cloned().collect_set(), Some(query.project.clone()));
+        let (paths, project) = (query.paths.iter().cloned().collect::<BTreeSet<_>>(), Some(query.project.clone()));
         let limit = if has_project(state, node, query) { SEARCH_TIMEOUT } else { UNRELATED_TIMEOUT };
         (VolumeRequest::FindData(DataQuery { paths, project, ..DataQuery::default() }), limit)
     };
     match node_queries::call(api, state, node, request, limit).await.ok()? {
         VolumeResponse::Paths(found) => {
-            let paths = found.into_iter().map(|path| (path, FoundData::default())).collect_map();
+            let paths = found.into_iter().map(|path| (path, FoundData::default())).collect::<BTreeMap<_, _>>();
             Some((DataFindings { paths, ..DataFindings::default() }, BTreeMap::new()))
         }
         VolumeResponse::Data(findings) if !findings.unanswered.is_empty() => None,
@@ -104,7 +103,7 @@ fn container(found: ForeignContainer, node: &str) -> Option<ProjectContainer> {
     let mut volumes = found.mounts.iter().filter_map(|mount| mount.source.parse::<VolumeName>().ok());
     let has_anonymous_volumes = volumes.any(|name| name.is_anonymous());
     let binds = found.mounts.into_iter().filter(|mount| mount.kind == MountKind::Bind);
-    let binds = binds.map(|mount| (mount.target, mount.source)).collect_map();
+    let binds = binds.map(|mount| (mount.target, mount.source)).collect::<BTreeMap<_, _>>();
     Some(ProjectContainer {
         service: member.service,
         files: member.files,

@@ -3,7 +3,6 @@
 
 use crate::Api;
 use crate::state::node_calls::collect_within;
-use compact::Collect;
 use convert::CopySizes;
 use docker_api::GoDuration;
 use engine::staging::FreeSpace;
@@ -116,7 +115,7 @@ pub(super) async fn add_progress(api: &Api, state: &Snapshot, shown: Vec<&mut do
         }
     }
     let calls = calls.into_values().collect();
-    let done: BTreeMap<String, u64> = collect_within(PROGRESS_TIMEOUT, calls).await.into_iter().collect_map();
+    let done: BTreeMap<String, u64> = collect_within(PROGRESS_TIMEOUT, calls).await.into_iter().collect();
     for operation in shown {
         operation.done_bytes = done.get(&operation.id).copied();
     }

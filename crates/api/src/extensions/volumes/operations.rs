@@ -4,7 +4,6 @@ use super::node_queries;
 use crate::Api;
 use crate::transport::reply::{Reply, json, json_with};
 use crate::transport::request::Request;
-use compact::Collect;
 use control::volume_moves::OperationError;
 use convert::lookup;
 use docker_api::{Failure, VolumeMoveRequest, VolumeRestoreRequest, VolumeRevertRequest};
@@ -193,7 +192,7 @@ fn optional_copy_node(state: &Snapshot, volume: &VolumeName, target: &str) -> Re
         id.as_str() == target || convert::node_with_hostname(state, id, recorded).hostname == target
     };
     let recorded = state.volume(volume).into_iter().flat_map(|volume| convert::recorded_nodes(volume));
-    let named: BTreeSet<_> = recorded.filter(is_named).map(|(id, _)| id).collect_set();
+    let named: BTreeSet<_> = recorded.filter(is_named).map(|(id, _)| id).collect();
     if named.is_empty() {
         return optional_node(state, target);
     }

@@ -4,14 +4,13 @@
 use super::node_queries::{self, hostname};
 use crate::Api;
 use crate::state::node_calls::CONCURRENT_CALLS_MAX;
-use compact::Collect;
 use docker_api::{DryRunReport, VolumeMovePlan};
 use engine::VolumeSize;
 use engine::staging::{FreeSpace, inodes_needed, space_needed};
 use features::volume_operations::{self, foreign};
 use futures::{StreamExt as _, future, stream};
 use model::{NodeId, TaskState, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Change, Object, Snapshot, Transaction};
@@ -139,7 +138,7 @@ pub(super) async fn find_on_target(
     operation: &VolumeOperation,
     target: &NodeId,
 ) -> Option<foreign::Found> {
-    let query = model::DataQuery { volumes: operation.volumes.keys().cloned().collect_set(), ..Default::default() };
+    let query = model::DataQuery { volumes: operation.volumes.keys().cloned().collect(), ..Default::default() };
     match node_queries::call(api, state, target, VolumeRequest::FindData(query), MEASURE_TIMEOUT).await {
         Ok(VolumeResponse::Data(findings)) => Some(findings.volumes),
         _ => None,
@@ -177,5 +176,5 @@ pub(super) fn stopped_services(state: &Snapshot, volumes: &[VolumeName], nodes: 
         let is_live = task.desired <= TaskState::Running && !task.status.state.is_terminal();
         is_live && task.job_iteration.is_none() && task.node_id.as_ref().is_some_and(|node| nodes.contains(&node))
     });
-    stopped.map(|task| task.service_name.to_string()).collect_set().into_iter().collect()
+    stopped.map(|task| task.service_name.to_string()).collect::<BTreeSet<_>>().into_iter().collect()
 }

@@ -6,7 +6,6 @@ use crate::Api;
 use crate::state::node_calls::collect_within;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
-use compact::Sort;
 use docker_api::{Failure, RetiredVolumeList, UnsearchedNode};
 use features::access::Purpose;
 use features::volume_operations::{self, undelete};
@@ -66,7 +65,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
         }));
     }
     // Nodes that share an engine all report its data.
-    list.volumes.sort_compact_by(|a, b| (a.deleted_at, &a.name).cmp(&(b.deleted_at, &b.name)));
+    list.volumes.sort_by(|a, b| (a.deleted_at, &a.name).cmp(&(b.deleted_at, &b.name)));
     list.volumes.dedup_by(|a, b| a.name == b.name);
     Ok(json(&list))
 }

@@ -5,7 +5,6 @@ use super::operations::{failure, new_id};
 use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use compact::Collect;
 use control::backup_settings::credentials;
 use docker_api::{BackupRun, Failure, HostPathSize};
 use features::access::Purpose;
@@ -118,7 +117,12 @@ pub(super) async fn host_path_sizes(api: &Api, state: &Snapshot) -> Vec<HostPath
     }
     let calls =
         by_node.iter().map(|(node, names)| node_queries::inspect(api, state, node, names.clone(), false, SIZE_TIMEOUT));
-    let sizes = futures::future::join_all(calls).await.into_iter().flatten().flat_map(|(usage, _)| usage).collect_map();
+    let sizes = futures::future::join_all(calls)
+        .await
+        .into_iter()
+        .flatten()
+        .flat_map(|(usage, _)| usage)
+        .collect::<BTreeMap<_, _>>();
     let describe = |name: &VolumeName| {
         let (stack, path) = name.stack_and_path()?;
         Some(HostPathSize {

@@ -6,7 +6,6 @@ use super::stack_backup::{self, points};
 use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use compact::Collect;
 use control::change::stop::services_of;
 use convert::validate::Author;
 use docker_api::{Failure, StackChanges, StackRestoreRequest};
@@ -17,6 +16,7 @@ use features::volume_operations::stack_restore::{
     Backups, StackRestore, backups_of_version, choose_point, is_lost, restorable_names, undo_target,
 };
 use model::{BackupPoint, Timestamp, VolumeOperation};
+use std::collections::BTreeSet;
 use store::{Snapshot, Transaction};
 
 /// `POST /swarmlite/stacks/{id}/restore`
@@ -82,7 +82,7 @@ fn warnings(
         ));
     }
     all.extend(point.label.missing.iter().map(|data| format!("the backup is incomplete: it lacks {data}")));
-    if backups.values().map(|backup| backup.time).collect_set().len() > 1 {
+    if backups.values().map(|backup| backup.time).collect::<BTreeSet<_>>().len() > 1 {
         let has_all = |other: &&BackupPoint| {
             other.info.time < point.info.time && backups.keys().all(|name| other.volumes.contains_key(name))
         };
@@ -143,7 +143,7 @@ pub(crate) async fn with_rollback(
         return restore.undo().map_err(failure);
     }
     let mut backups = backups_of_version(state, after, stack, version).map_err(failure)?;
-    let points = points(api, state, None, backups.keys().cloned().collect_set()).await?;
+    let points = points(api, state, None, backups.keys().cloned().collect::<BTreeSet<_>>()).await?;
     for (name, backup) in &mut backups {
         // The ID changes if the cleanup has to complete the point.
         let mut listed = BackupPoint::backups_in(&points, name).into_iter();

@@ -5,7 +5,6 @@ use crate::Api;
 use crate::state::node_calls::collect_within;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
-use compact::Collect;
 use convert::lookup;
 use docker_api::{Failure, StackVolume, StackVolumeList, UnsearchedNode};
 use features::access::Purpose;
@@ -66,7 +65,7 @@ async fn search(
         };
         Some((node, result))
     });
-    collect_within(SEARCH_TIMEOUT, calls.collect()).await.into_iter().collect_map()
+    collect_within(SEARCH_TIMEOUT, calls.collect()).await.into_iter().collect()
 }
 
 /// `DELETE /swarmlite/stacks/{id}/volumes`

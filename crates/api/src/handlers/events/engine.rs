@@ -4,7 +4,6 @@ use super::{EventLine, LineSender, exec_command};
 use crate::Api;
 use crate::transport::request::{ApiVersion, Request};
 use bytes::{Bytes, BytesMut};
-use compact::Collect;
 use docker_api::Filters;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -102,7 +101,7 @@ impl EngineEvents {
         }
         (self.has_missed_past, self.is_replay_cut) = (!is_answered, is_broken);
         let late = lines.iter().filter(|line| line.at_unix_ns >= until.saturating_sub(OVERLAP_NS));
-        self.replayed = late.map(|line| line.text.clone()).collect_set();
+        self.replayed = late.map(|line| line.text.clone()).collect();
         lines
     }
 

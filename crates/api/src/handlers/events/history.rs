@@ -7,7 +7,6 @@ use super::message::{Author, has_events, messages};
 use crate::Swarm;
 use archive::LineArchive;
 use bytes::Bytes;
-use compact::{Collect, Sort};
 use docker_api::EventMessage;
 use features::access::stack_of;
 use model::{ClusterId, Grant, GrantedName};
@@ -333,7 +332,8 @@ impl HistoryReader {
 impl TrackedObjects {
     fn of(snapshot: &Snapshot) -> TrackedObjects {
         let kinds = Kind::ALL.iter().filter(|kind| has_events(**kind));
-        let objects = kinds.flat_map(|kind| snapshot.objects_of(*kind)).map(|o| (o.id(), o)).collect_map();
+        let objects =
+            kinds.flat_map(|kind| snapshot.objects_of(*kind)).map(|o| (o.id(), o)).collect::<BTreeMap<_, _>>();
         TrackedObjects { index: snapshot.index(), objects }
     }
 
@@ -362,7 +362,7 @@ impl TrackedObjects {
             .map(|(id, after)| Delta { before: self.objects.get(id).cloned(), after: Some(after.clone()) })
             .filter(|d| version(&d.before) != version(&d.after))
             .collect();
-        changed.sort_compact_by_key(|d| version(&d.after));
+        changed.sort_by_key(|d| version(&d.after));
         let gone = self.objects.iter().filter(|(id, _)| !now.objects.contains_key(id));
         changed.extend(gone.map(|(_, before)| Delta { before: Some(before.clone()), after: None }));
         changed

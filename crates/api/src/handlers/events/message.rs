@@ -1,7 +1,6 @@
 //! Converts changes in the store to Docker event messages.
 
 use super::volume;
-use compact::Collect;
 use docker_api::{Actor, EventMessage};
 use model::Timestamp;
 use std::collections::BTreeMap;
@@ -74,7 +73,7 @@ fn object_event(object: &Object, delta: &Delta) -> (&'static str, Actor) {
     let attributes: BTreeMap<String, String> = match object {
         Object::Service(_) => service_attributes(delta),
         Object::Node(_) => node_attributes(delta),
-        other => other.name().map(|name| ("name".to_owned(), name.to_owned())).into_iter().collect_map(),
+        other => other.name().map(|name| ("name".to_owned(), name.to_owned())).into_iter().collect::<BTreeMap<_, _>>(),
     };
     let action = match (&delta.before, &delta.after) {
         (None, Some(_)) => "create",

@@ -17,7 +17,7 @@ pub(super) fn events(
     at: Timestamp,
 ) -> Vec<(&'static str, Actor)> {
     let mut events = Vec::new();
-    let mut attributes = compact::map([
+    let mut attributes = BTreeMap::from([
         ("operation".to_owned(), operation.id.to_string()),
         ("kind".to_owned(), operation.kind.as_str().to_owned()),
         ("trigger".to_owned(), operation.trigger_name().to_owned()),

@@ -7,7 +7,6 @@ use crate::Api;
 use crate::swarm::{LogError, LogLine, LogRequest};
 use crate::transport::reply::Completion;
 use bytes::Bytes;
-use compact::Collect;
 use engine::{LogFilter, LogOptions};
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, FuturesUnordered};
@@ -236,8 +235,7 @@ impl LogCollector {
         if !self.shared.options.follow {
             return;
         }
-        let last_times: BTreeMap<&TaskId, Option<u64>> =
-            selected.iter().map(|task| &task.id).zip(last_times).collect_map();
+        let last_times: BTreeMap<&TaskId, Option<u64>> = selected.iter().map(|task| &task.id).zip(last_times).collect();
         for task in &tasks {
             let options = LogOptions { tail: None, ..self.shared.options };
             match last_times.get(&task.id) {

@@ -2,7 +2,6 @@
 
 use crate::swarm::LogLine;
 use bytes::{BufMut as _, Bytes, BytesMut};
-use compact::Collect;
 use docker_api::logs::REMOVED_SLOT_DETAIL;
 use docker_api::{GoTime, stdcopy};
 use model::{NodeId, ServiceId, Task, TaskId};
@@ -90,7 +89,7 @@ fn fixed_nanos(unix_ns: u64) -> String {
 fn details(origin: &Origin, own: &BTreeMap<String, String>) -> String {
     let node = origin.node.as_ref().map_or("", |n| n.as_str());
     let slot = origin.removed_slot.map(|slot| slot.to_string());
-    let mut all: BTreeMap<&str, &str> = own.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect_map();
+    let mut all: BTreeMap<&str, &str> = own.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
     all.extend([
         ("com.docker.swarm.node.id", node),
         ("com.docker.swarm.service.id", origin.service.as_str()),

@@ -5,7 +5,6 @@
 
 use super::format::Origin;
 use crate::Api;
-use compact::Collect;
 use futures::StreamExt as _;
 use model::{NodeId, NodeState, SavedLog, SavedLogsQuery};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +23,7 @@ const TOTAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// that are down are not asked.
 pub(super) async fn find(api: &Api, snapshot: &Snapshot, query: &SavedLogsQuery) -> (Vec<Origin>, BTreeSet<NodeId>) {
     let mut skipped: BTreeSet<NodeId> =
-        snapshot.nodes().filter(|node| node.status.state != NodeState::Down).map(|node| node.id.clone()).collect_set();
+        snapshot.nodes().filter(|node| node.status.state != NodeState::Down).map(|node| node.id.clone()).collect();
     let nodes = skipped.clone();
     let mut responses =
         futures::stream::iter(nodes).map(|node| ask(api, node, query)).buffer_unordered(MAX_CONCURRENT_NODES);

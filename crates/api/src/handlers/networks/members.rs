@@ -4,7 +4,6 @@
 use crate::Api;
 use crate::engine_proxy::attachable::SWARM_NETWORK_LABEL;
 use crate::swarm::networks::NetworkView;
-use compact::{Collect, Sort};
 use docker_api::{EndpointResource, NetworkPeer, NetworkService, NetworkServiceTask};
 use model::{Network, NodeId, PortConfig, ServiceId, TaskState};
 use std::collections::BTreeMap;
@@ -107,7 +106,7 @@ impl NetworkMembers {
     /// Returns the peer nodes, with `local_node` first.
     pub(super) fn peers(&self, local_node: Option<&NodeId>) -> Vec<NetworkPeer> {
         let mut nodes: Vec<_> = self.nodes.iter().collect();
-        nodes.sort_compact_by_key(|(id, _)| Some(*id) != local_node);
+        nodes.sort_by_key(|(id, _)| Some(*id) != local_node);
         let peer = |(id, address): (&NodeId, &IpAddr)| NetworkPeer {
             name: id.as_str().chars().take(PEER_NAME_LEN).collect(),
             ip: address.to_string(),
@@ -119,13 +118,13 @@ impl NetworkMembers {
     /// in `local_containers`. Other tasks use their task ID.
     fn services(&self, network: &Network, local_containers: &Containers) -> BTreeMap<String, NetworkService> {
         let ids: BTreeMap<&str, &str> =
-            local_containers.values().map(|c| (c.name.as_str(), c.endpoint_id.as_str())).collect_map();
+            local_containers.values().map(|c| (c.name.as_str(), c.endpoint_id.as_str())).collect();
         let text = |address: Option<IpAddr>| address.map(|a| a.to_string()).unwrap_or_default();
         let task = |endpoint: &MemberTask| NetworkServiceTask {
             name: endpoint.name.clone(),
             endpoint_id: ids.get(endpoint.name.as_str()).copied().unwrap_or(&endpoint.id).to_owned(),
             endpoint_ip: text(endpoint.address),
-            info: compact::map([("Host IP".to_owned(), endpoint.data_path.to_string())]),
+            info: BTreeMap::from([("Host IP".to_owned(), endpoint.data_path.to_string())]),
         };
         let service = |(id, service): (&ServiceId, &MemberService)| {
             let ports = service.ports.iter().filter(|_| network.spec.ingress);
@@ -138,7 +137,7 @@ impl NetworkMembers {
             };
             (service.name.clone(), shown)
         };
-        self.services.iter().map(service).collect_map()
+        self.services.iter().map(service).collect()
     }
 }
 

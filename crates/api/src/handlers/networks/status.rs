@@ -1,6 +1,5 @@
 //! `Status` of `GET /networks/{id}`: how many addresses of each subnet are in use.
 
-use compact::Collect;
 use docker_api::{IpamStatus, NetworkStatus, SubnetStatus};
 use ipnet::IpNet;
 use model::{Network, Subnet};
@@ -14,13 +13,13 @@ pub(super) fn network_status(state: &Snapshot, network: &Network) -> NetworkStat
         let held = state.held_addresses(&network.id, s.subnet.network()..=s.subnet.broadcast());
         (s.subnet.to_string(), subnet_status(s, held))
     };
-    NetworkStatus { ipam: IpamStatus { subnets: network.subnets.iter().map(subnet).collect_map() } }
+    NetworkStatus { ipam: IpamStatus { subnets: network.subnets.iter().map(subnet).collect() } }
 }
 
 /// Counts the addresses of a subnet. As in Docker, the network address, the IPv4 broadcast address, the gateway and
 /// auxiliary addresses are treated as in use.
 fn subnet_status(subnet: &Subnet, held: impl Iterator<Item = IpAddr>) -> SubnetStatus {
-    let mut used: BTreeSet<IpAddr> = held.chain(subnet.reserved.iter().copied()).collect_set();
+    let mut used: BTreeSet<IpAddr> = held.chain(subnet.reserved.iter().copied()).collect();
     used.extend([subnet.subnet.network(), subnet.gateway]);
     used.extend(Some(subnet.subnet.broadcast()).filter(IpAddr::is_ipv4));
     let range = subnet.range.unwrap_or(subnet.subnet);

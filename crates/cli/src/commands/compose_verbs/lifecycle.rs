@@ -12,10 +12,10 @@ use crate::context::{Context, each};
 use crate::error::{CliError, until_interrupted};
 use crate::opts;
 use clap::Args;
-use compact::Collect;
 use deploy::project::short_name;
 use deploy::{EditedFiles, ServiceUpdate, StackSession, selection};
 use docker_api::{GoDuration, RestartRequest, Service, StopRequest};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 /// How long a command waits for the services, in addition to the time that they have to stop.
@@ -222,7 +222,7 @@ async fn request_restart(
             CliError::text("Nothing was restarted, because the mounted files cannot be read as a deployment would.");
         return Err(deploy::with_problems(&stack, error));
     }
-    selection::retain(&mut stack, &request.services.iter().cloned().collect_set());
+    selection::retain(&mut stack, &request.services.iter().cloned().collect::<BTreeSet<_>>());
     let (keys, images) = (project.files.definitions(&project.stack)?.files, UserImages::new(ctx, true));
     let files = EditedFiles { stack: &stack, keys: &keys, images: &images, asks: ctx.has_user() };
     let applied = deploy::restart(session, request, Some(files)).await?;

@@ -7,7 +7,6 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
 use clap::{Args, ValueEnum};
-use compact::{Collect, Sort};
 use deploy::project::short_name;
 use docker_api::Task;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +54,7 @@ fn replicas(tasks: Vec<Task>, stopped: &BTreeSet<&String>) -> Vec<(Status, Task)
     }
     let status = |mut tasks: Vec<Task>| {
         let is_due = tasks.iter().any(|task| deploy::is_alive(task) && !stopped.contains(&task.service_id));
-        tasks.sort_compact_by_key(|task| (container_of(task).is_some(), !deploy::is_alive(task), task.created_at));
+        tasks.sort_by_key(|task| (container_of(task).is_some(), !deploy::is_alive(task), task.created_at));
         let task = tasks.pop()?;
         let status = match (container_of(&task), deploy::is_alive(&task)) {
             (Some(_), _) => Status::Running,
@@ -74,7 +73,8 @@ pub(crate) async fn ps(ctx: &Context, args: ServicesArgs<ListFlags>) -> Result<(
     let project = DeployedProject::find_or_note(ctx).await?;
     let services = project.select_deployed(&args.services)?;
     // A stopped service keeps a task that has not started.
-    let stopped = services.iter().filter(|service| service.is_stopped).map(|service| &service.id).collect_set();
+    let stopped =
+        services.iter().filter(|service| service.is_stopped).map(|service| &service.id).collect::<BTreeSet<_>>();
     let filters = Vec::from_iter(services.iter().map(|service| ("service".to_owned(), service.id.clone())));
     let mut tasks: Vec<Task> =
         if filters.is_empty() { Vec::new() } else { ctx.client.get("/tasks", &opts::filters_query(&filters)).await? };
@@ -91,13 +91,13 @@ pub(crate) async fn ps(ctx: &Context, args: ServicesArgs<ListFlags>) -> Result<(
     }
 
     if only_services {
-        let with_task = tasks.iter().map(|task| &task.service_id).collect_set();
+        let with_task = tasks.iter().map(|task| &task.service_id).collect::<BTreeSet<_>>();
         let mut listed = services.iter().filter(|service| all && status.is_empty() || with_task.contains(&service.id));
         return listed.try_for_each(|service| ctx.line(short_name(&project.stack, &service.spec.name)));
     }
     if quiet {
-        let names = services.iter().map(|service| (&service.id, &service.spec.name)).collect_map();
-        tasks.sort_compact_by_key(|task| (names.get(&task.service_id).copied(), task.slot));
+        let names = services.iter().map(|service| (&service.id, &service.spec.name)).collect::<BTreeMap<_, _>>();
+        tasks.sort_by_key(|task| (names.get(&task.service_id).copied(), task.slot));
         let containers = tasks.iter().flat_map(|task| &task.status.container_status);
         return containers.filter(|own| !own.container_id.is_empty()).try_for_each(|own| ctx.line(&own.container_id));
     }

@@ -4,7 +4,6 @@
 use super::{Content, Part, api};
 use crate::client::Host;
 use crate::context::Context;
-use compact::Sort;
 use docker_api::Node;
 use futures::StreamExt as _;
 use provision::ssh::{Destination, Session};
@@ -55,7 +54,7 @@ pub(super) async fn collect(ctx: &Context, from_api: &[Part], visits_others: boo
     let mut nodes = nodes.filter(|_| visits_others).unwrap_or_default();
     nodes.retain(|node| is_tls || Some(node.id.as_str()) != own_id);
     // The limits should spare the managers and the nodes that have a problem.
-    nodes.sort_compact_by_key(|node| (node.manager_status.is_none(), node.status.state == "ready"));
+    nodes.sort_by_key(|node| (node.manager_status.is_none(), node.status.state == "ready"));
 
     let (limit, mut skipped) = (destinations.len() + MAX_NODES, Vec::new());
     for node in &nodes {

@@ -10,7 +10,6 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::format::{count, json};
 use clap::Args;
-use compact::Sort;
 use docker_api::{DoctorFinding, DoctorReport, FirewallChange, FirewallRule};
 use model::Protocol;
 use provision::firewall::{Firewall, Rule};
@@ -69,7 +68,7 @@ async fn examine(ctx: &Context) -> Result<DoctorReport, ClientError> {
     for finding in &mut report.findings {
         finding.commands = finding.firewall.as_ref().and_then(firewall_commands).unwrap_or_default();
     }
-    report.findings.sort_compact_by_key(|finding| (finding.severity != PROBLEM, finding.severity == ADVICE));
+    report.findings.sort_by_key(|finding| (finding.severity != PROBLEM, finding.severity == ADVICE));
     Ok(report)
 }
 

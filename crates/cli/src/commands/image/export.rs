@@ -10,7 +10,6 @@ use super::spool::{Spool, SpooledBlob, temporary_file};
 use crate::client::{ClientError, decode};
 use crate::context::Context;
 use crate::error::CliError;
-use compact::{Collect, Sort};
 use deploy::build::{checked_name, unnamed};
 use deploy::platform;
 use docker_api::DigestList;
@@ -53,7 +52,7 @@ impl ExportedImage {
     /// Combines variants into one image. Of several variants with the same platform, it keeps the first. Their order
     /// does not affect the image's ID.
     pub(crate) fn new(name: &str, mut variants: Vec<Variant>) -> ExportedImage {
-        variants.sort_compact_by_key(|variant| variant.platform.image_platform());
+        variants.sort_by_key(|variant| variant.platform.image_platform());
         variants.dedup_by(|later, earlier| later.platform == earlier.platform);
         let (mut platforms, mut manifests, mut files) = (Vec::new(), Vec::new(), Vec::new());
         for variant in variants {
@@ -173,7 +172,7 @@ async fn known_layers(ctx: &Context, digests: Vec<String>) -> Result<KnownLayers
         }
         response => decode(path, &response?)?,
     };
-    Ok(KnownLayers(layers.into_iter().map(|layer| (layer.diff_id.clone(), (layer, None))).collect_map()))
+    Ok(KnownLayers(layers.into_iter().map(|layer| (layer.diff_id.clone(), (layer, None))).collect::<BTreeMap<_, _>>()))
 }
 
 /// Exports an image with `docker push`.
@@ -183,7 +182,8 @@ async fn export_with_push(
     known: &KnownLayers,
 ) -> io::Result<Vec<Variant>> {
     let listener = seams::real::env().net.listen((Ipv4Addr::LOCALHOST, 0).into()).await?;
-    let sizes = known.0.values().map(|(layer, _)| (layer.blob.digest.clone(), layer.blob.size)).collect_map();
+    let sizes =
+        known.0.values().map(|(layer, _)| (layer.blob.digest.clone(), layer.blob.size)).collect::<BTreeMap<_, _>>();
     let registry = LoopbackRegistry::new(Spool::new()?, sizes);
     let target = format!("{}/{REPOSITORY}:{}", listener.local_addr()?, seams::real::env().rand.id25());
     source.add_alias(&target).await?;
@@ -263,7 +263,7 @@ fn select<T>(candidates: Vec<T>, platforms: &[String], describe: impl Fn(&T) -> 
     if positions.is_empty() {
         positions.push(0);
     }
-    let mut candidates: BTreeMap<usize, T> = candidates.into_iter().enumerate().collect_map();
+    let mut candidates: BTreeMap<usize, T> = candidates.into_iter().enumerate().collect();
     positions.iter().filter_map(|position| candidates.remove(position)).collect()
 }
 

@@ -6,7 +6,6 @@ use crate::error::CliError;
 use crate::format::duration::ago;
 use crate::format::view::{TableView, row};
 use crate::format::{short_id, size};
-use compact::Sort;
 use docker_api::PushedImage;
 
 const VIEW: TableView = TableView {
@@ -29,7 +28,7 @@ pub(super) async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
     let is_default = !args.quiet && args.format.as_deref().is_none_or(|format| format == "table");
     let query = [("unfinished", is_default.to_string())];
     let mut images: Vec<PushedImage> = ctx.client.get("/swarmlite/images", &query).await?;
-    images.sort_compact_by_key(|image| std::cmp::Reverse(image.pushed_at));
+    images.sort_by_key(|image| std::cmp::Reverse(image.pushed_at));
     let rows = images.iter().map(|image| {
         let (name, copies) = match image.unfinished.as_str() {
             "" if image.tags.is_empty() => ("<none>".to_owned(), format!("{}/{}", image.copies, image.managers)),

@@ -8,7 +8,6 @@ use crate::format::view::{Row, TableView, row};
 use crate::format::{natural_cmp, short_id};
 use crate::opts;
 use clap::Args;
-use compact::Sort;
 use docker_api::Network;
 use serde_json::json;
 
@@ -41,7 +40,7 @@ const VIEW: TableView = TableView {
 /// Lists networks.
 pub(super) async fn ls(ctx: &Context, args: &ListArgs) -> Result<(), CliError> {
     let mut networks: Vec<Network> = ctx.client.get("/networks", &opts::filters_query(&args.flags.filter)).await?;
-    networks.sort_compact_by(|a, b| natural_cmp(&a.name, &b.name));
+    networks.sort_by(|a, b| natural_cmp(&a.name, &b.name));
     let rows: Vec<Row> = networks.iter().map(|n| to_row(n, args.no_trunc)).collect();
     ctx.out(&render(&rows, args.flags.format.as_deref(), args.flags.quiet)?)
 }

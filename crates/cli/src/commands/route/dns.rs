@@ -5,7 +5,6 @@ use crate::client::ClientError;
 use crate::context::Context;
 use crate::format::duration::{ago, lowercase_first};
 use crate::format::{count, natural_cmp};
-use compact::Sort;
 use docker_api::{AccessGrant, RouteDns};
 use std::time::Duration;
 
@@ -57,7 +56,7 @@ fn lines(dns: &RouteDns, now: Duration) -> Vec<String> {
     let mut absent: Vec<_> = dns.nodes.iter().filter(|node| node.state != "published").collect();
     // Spare nodes need no attention, and a large swarm has many.
     let is_spare = |state: &str| state == "spare";
-    absent.sort_compact_by(|a, b| {
+    absent.sort_by(|a, b| {
         is_spare(&a.state).cmp(&is_spare(&b.state)).then_with(|| natural_cmp(&a.hostname, &b.hostname))
     });
     let (listed, omitted) = absent.split_at(absent.len().min(NODES_MAX));

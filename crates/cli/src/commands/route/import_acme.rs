@@ -4,12 +4,11 @@ use crate::context::{Context, cannot_read};
 use crate::error::CliError;
 use crate::format::count;
 use clap::Args;
-use compact::Collect;
 use convert::traefik::{self, IMPORTED};
 use docker_api::{Data, SecretOrConfig, SecretOrConfigSpec};
 use labels::{ACME_DNS_PROVIDER, ACME_SERVER, CERTIFICATE};
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use tokio::io::AsyncReadExt as _;
 
@@ -29,7 +28,7 @@ pub(crate) async fn run(ctx: &Context, args: ImportAcmeArgs) -> Result<(), CliEr
     let entries = read_file(ctx, &args.file).await.and_then(|file| traefik::read(&file));
     let entries = entries.map_err(|reason| cannot_read(&args.file, reason))?;
     let secrets: Vec<SecretOrConfig> = ctx.client.get("/secrets", &[]).await?;
-    let mut existing: BTreeSet<String> = secrets.into_iter().map(|secret| secret.spec.name).collect_set();
+    let mut existing: BTreeSet<String> = secrets.into_iter().map(|secret| secret.spec.name).collect();
     let (mut invalid, mut has_wildcard) = (0, false);
     for entry in entries {
         let Ok(certificate) = entry.inspect_err(|reason| ctx.note(reason)) else {
@@ -51,7 +50,7 @@ pub(crate) async fn run(ctx: &Context, args: ImportAcmeArgs) -> Result<(), CliEr
             ctx.line(format!("{hosts}: already imported"))?;
             continue;
         }
-        let labels = compact::map([(CERTIFICATE.to_owned(), IMPORTED.to_owned())]);
+        let labels = BTreeMap::from([(CERTIFICATE.to_owned(), IMPORTED.to_owned())]);
         let spec = SecretOrConfigSpec { name, labels, data: Data(certificate.pem), driver: None, templating: None };
         ctx.client.post("/secrets/create", &[], &spec).await?;
         ctx.line(format!("{hosts}: imported as secret {}, expires at {expiry}", spec.name))?;

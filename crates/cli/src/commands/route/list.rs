@@ -10,7 +10,6 @@ use crate::format::view::{Row, TableView, row};
 use crate::format::{count, natural_cmp};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use compact::Sort;
 use docker_api::RouteSummary;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,9 +47,7 @@ pub(super) async fn run(ctx: &Context, mut args: ListArgs) -> Result<(), CliErro
     names::expand(ctx, &mut args.service).await?;
     let query: Vec<_> = args.service.into_iter().map(|service| ("service", service)).collect();
     let mut routes: Vec<RouteSummary> = ctx.client.get("/swarmlite/routes", &query).await?;
-    routes.sort_compact_by(|a, b| {
-        natural_cmp(&a.service_name, &b.service_name).then_with(|| natural_cmp(&a.name, &b.name))
-    });
+    routes.sort_by(|a, b| natural_cmp(&a.service_name, &b.service_name).then_with(|| natural_cmp(&a.name, &b.name)));
     let rows: Vec<Row> = routes.iter().map(|route| to_row(route, ctx.now())).collect();
     ctx.list(&VIEW, &rows, args.show.format.as_deref(), args.show.quiet)?;
     // Print the problems to stderr, because scripts may parse stdout.
@@ -98,7 +95,7 @@ fn problem_lines(routes: &[RouteSummary]) -> Vec<String> {
         format!("Route {} of service {}{others}: {problem}", first.name, first.service_name)
     });
     let mut lines: Vec<String> = lines.collect();
-    lines.sort_compact();
+    lines.sort();
     lines
 }
 

@@ -6,7 +6,6 @@ use super::removal::{Removals, remove_matching};
 use super::spec_fields::{container, endpoint, health, placement, resources};
 use crate::error::CliError;
 use crate::opts::{self, PortSelector, Ports, key, to_map};
-use compact::{Collect, Sort};
 use docker_api::{Driver, GenericResource, HealthConfig, Mount, PlacementPreference, PortConfig, ServiceSpec, Ulimit};
 use model::secret_env;
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,7 +100,7 @@ pub(super) fn ulimits(flags: &Flags, removals: &mut Removals, spec: &mut Service
     let ulimits = &mut container(spec).ulimits;
     removals.remove_each(flags, "ulimit-rm", |named| remove_matching(ulimits, |u| u.name == key(named)));
     upsert(ulimits, flags.many("ulimit"), |u: &Ulimit| u.name.clone());
-    ulimits.sort_compact_by(|a, b| a.name.cmp(&b.name));
+    ulimits.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(())
 }
 
@@ -113,7 +112,7 @@ pub(super) fn mounts(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
         *mounts = add;
         return Ok(());
     }
-    let targets: BTreeSet<&str> = add.iter().map(|m| m.target.as_str()).collect_set();
+    let targets: BTreeSet<&str> = add.iter().map(|m| m.target.as_str()).collect();
     if targets.len() < add.len() {
         return Err(CliError::text("duplicate mount target"));
     }
@@ -124,7 +123,7 @@ pub(super) fn mounts(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
         let target = opts::mount_target(named);
         remove_matching(mounts, |m| normalize(&m.target) == normalize(&target))
     });
-    mounts.sort_compact_by(|a, b| (&a.source, &a.target).cmp(&(&b.source, &b.target)));
+    mounts.sort_by(|a, b| (&a.source, &a.target).cmp(&(&b.source, &b.target)));
     Ok(())
 }
 
@@ -191,7 +190,7 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
         return Ok(());
     }
     let key = |p: &PortConfig| format!("{}:{}/{}/{}", p.published_port, p.target_port, p.protocol, p.publish_mode);
-    let added: BTreeSet<String> = add.iter().map(key).collect_set();
+    let added: BTreeSet<String> = add.iter().map(key).collect();
     let named = flags.many::<PortSelector>("publish-rm");
     let unmatched: Vec<&PortSelector> = named.iter().filter(|named| !named.remove_from(ports)).collect();
     for named in unmatched {
@@ -206,7 +205,7 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
         }
         removals.record("publish-rm", named.text(), false);
     }
-    let mut positions: BTreeMap<String, usize> = ports.iter().enumerate().map(|(at, p)| (key(p), at)).collect_map();
+    let mut positions: BTreeMap<String, usize> = ports.iter().enumerate().map(|(at, p)| (key(p), at)).collect();
     for new in add {
         let at = *positions.entry(key(&new)).or_insert(ports.len());
         match ports.get_mut(at) {
@@ -306,7 +305,7 @@ pub(super) fn capabilities(flags: &Flags, spec: &mut ServiceSpec) {
 /// A list that contains `ALL` is reduced to `ALL`.
 fn normalize_capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String>) {
     let normalize = |mut list: Vec<String>| {
-        list.sort_compact();
+        list.sort();
         list.dedup();
         if list.iter().any(|c| c == "ALL") { vec!["ALL".to_owned()] } else { list }
     };

@@ -9,7 +9,6 @@ use crate::error::CliError;
 use crate::opts;
 use crate::terminal::{self, RawModeGuard};
 use clap::Args;
-use compact::Sort;
 use docker_api::stdcopy::{Decoder, Stream as From};
 use docker_api::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecStartRequest, Service, Task};
 use std::path::Path;
@@ -156,7 +155,7 @@ fn first_running(tasks: &[Task], selector: Option<&str>) -> Option<String> {
         Some(selector) => t.slot.to_string() == selector,
     };
     let mut running: Vec<&Task> = tasks.iter().filter(|t| is_selected(t) && container_of(t).is_some()).collect();
-    running.sort_compact_by_key(|&t| (t.status.state != "running", t.slot, &t.node_id, &t.id));
+    running.sort_by_key(|&t| (t.status.state != "running", t.slot, &t.node_id, &t.id));
     running.first().and_then(|t| container_of(t)).map(str::to_owned)
 }
 

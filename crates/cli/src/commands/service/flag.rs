@@ -7,7 +7,6 @@ use crate::error::CliError;
 use crate::opts::{self, or_empty};
 use clap::builder::{TypedValueParser, ValueParser};
 use clap::{Arg, ArgAction};
-use compact::Sort;
 use docker_api::ServiceSpec;
 use labels::{Label, ValueType};
 use std::collections::BTreeMap;
@@ -71,7 +70,7 @@ pub(super) fn sorted(
             remove_matching(list, |entry| normalize(entry) == normalize(named))
         });
         if !flags.is_create() {
-            list.sort_compact();
+            list.sort();
             list.dedup();
         }
         Ok(())

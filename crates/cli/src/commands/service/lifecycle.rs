@@ -5,7 +5,6 @@ use crate::client::escape;
 use crate::commands::why;
 use crate::context::Context;
 use crate::error::{CliError, until_interrupted};
-use compact::Collect;
 use docker_api::{GoDuration, Node, Service, StopRequest, Task};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -174,7 +173,7 @@ impl StackTasks {
         let now = StackTasks::read(ctx, stack).await?;
         for service in self.services.iter().filter(|own| !own.is_stopped && names.contains(&own.spec.name)) {
             let runs = |task: &&Task| task.desired_state == "running" && task.status.state == "running";
-            let earlier = self.of(service).iter().filter(runs).map(|task| &task.id).collect_set();
+            let earlier = self.of(service).iter().filter(runs).map(|task| &task.id).collect::<BTreeSet<_>>();
             if now.of(service).iter().filter(runs).any(|task| earlier.contains(&task.id)) {
                 let text = format!(
                     "service {} was not restarted completely, because a replica failed at first",
@@ -194,11 +193,16 @@ impl StackTasks {
         names: &[String],
         limit: GoDuration,
     ) -> Result<(), CliError> {
-        let ended =
-            self.by_service.values().flatten().filter(|task| has_failed(task)).map(|task| &task.id).collect_set();
-        let earlier = self.services.iter().map(|service| (&service.id, service)).collect_map();
+        let ended = self
+            .by_service
+            .values()
+            .flatten()
+            .filter(|task| has_failed(task))
+            .map(|task| &task.id)
+            .collect::<BTreeSet<_>>();
+        let earlier = self.services.iter().map(|service| (&service.id, service)).collect::<BTreeMap<_, _>>();
         let (since, limit, mut awaited) =
-            (Instant::now(), limit.to_std().unwrap_or_default(), names.iter().cloned().collect_set());
+            (Instant::now(), limit.to_std().unwrap_or_default(), names.iter().cloned().collect::<BTreeSet<_>>());
         let mut failing_since = BTreeMap::new();
         let wait = async {
             loop {

@@ -9,7 +9,6 @@ use crate::format::view::{Row, TableView, row};
 use crate::format::{natural_cmp, short_id};
 use crate::opts;
 use clap::Args;
-use compact::Sort;
 use docker_api::{PortConfig, Service, Task};
 
 /// Arguments of `service ps`.
@@ -40,7 +39,7 @@ pub(crate) async fn ls(ctx: &Context, args: LsArgs) -> Result<(), CliError> {
     let mut query = opts::filters_query(&args.filter);
     query.push(("status", "true".to_owned()));
     let mut services: Vec<Service> = ctx.client.get("/services", &query).await?;
-    services.sort_compact_by(|a, b| natural_cmp(&a.spec.name, &b.spec.name));
+    services.sort_by(|a, b| natural_cmp(&a.spec.name, &b.spec.name));
     let rows: Vec<Row> = services.iter().map(service_row).collect();
     ctx.out(&VIEW.render(&rows, args.format.as_deref(), args.quiet)?)
 }
@@ -100,7 +99,7 @@ fn format_ports(ports: &[PortConfig]) -> String {
     let mesh = ports.iter().filter(|p| p.publish_mode == "ingress");
     let mut mesh: Vec<(String, &PortConfig)> =
         mesh.flat_map(|port| opts::host_prefixes(port).into_iter().map(move |host| (host, port))).collect();
-    mesh.sort_compact_by_key(|(host, p)| (p.protocol.clone(), host.clone(), p.published_port, p.target_port));
+    mesh.sort_by_key(|(host, p)| (p.protocol.clone(), host.clone(), p.published_port, p.target_port));
     let mut runs: Vec<(String, &str, u32, u32, u32)> = Vec::new();
     for (host, port) in mesh {
         match runs.last_mut() {

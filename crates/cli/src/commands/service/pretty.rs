@@ -5,7 +5,6 @@ use crate::client::decode;
 use crate::error::CliError;
 use crate::format::duration::ago;
 use crate::format::size;
-use compact::Sort;
 use docker_api::{
     ContainerSpec, EndpointSpec, FileTarget, GenericResource, HealthConfig, Mount, Service, ServiceMode, TaskSpec,
     UpdateConfig,
@@ -170,7 +169,7 @@ fn container(out: &mut String, c: &ContainerSpec) -> fmt::Result {
     if !c.ulimits.is_empty() {
         out.push_str("Ulimits:\n");
         let mut ulimits: Vec<_> = c.ulimits.iter().collect();
-        ulimits.sort_compact_by(|a, b| a.name.cmp(&b.name));
+        ulimits.sort_by(|a, b| a.name.cmp(&b.name));
         ulimits.iter().try_for_each(|u| writeln!(out, " {}: {}:{}", u.name, u.soft, u.hard))?;
     }
     if !c.mounts.is_empty() {

@@ -7,7 +7,6 @@ use super::spec_fields::container;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
-use compact::{Collect, Sort};
 use deploy::references::{network_id, resolve_secret_and_config_ids};
 use docker_api::{ConfigReference, CredentialSpec, Network, NetworkAttachmentConfig, ServiceSpec};
 use std::collections::BTreeMap;
@@ -75,7 +74,7 @@ pub(crate) async fn resolve(
 pub(super) async fn network_names(ctx: &Context) -> BTreeMap<String, String> {
     let in_swarm = opts::filters_query(&[("scope".to_owned(), "swarm".to_owned())]);
     let networks: Vec<Network> = ctx.client.get("/networks", &in_swarm).await.unwrap_or_default();
-    networks.into_iter().map(|n| (n.id, n.name)).collect_map()
+    networks.into_iter().map(|n| (n.id, n.name)).collect()
 }
 
 /// Applies `--network`. `ids` maps network names to the known IDs.
@@ -101,7 +100,7 @@ pub(super) fn networks(
         }
         attached.push(new);
     }
-    attached.sort_compact_by(|a, b| a.target.cmp(&b.target));
+    attached.sort_by(|a, b| a.target.cmp(&b.target));
     Ok(())
 }
 

@@ -9,9 +9,9 @@ use crate::context::{Context, each};
 use crate::error::{CliError, until_interrupted};
 use crate::opts;
 use clap::Args;
-use compact::Collect;
 use docker_api::{GoDuration, Node, Service, StopRequest, Task};
 use futures::{StreamExt as _, future, stream};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -96,7 +96,8 @@ pub(crate) async fn start(ctx: &Context, scope: Scope, name: &str, args: &StartF
 
 /// Returns the named services and the stopped ones that they need, each after its dependencies.
 pub(crate) fn with_stopped_dependencies(services: &[Service], names: &[String]) -> Vec<String> {
-    let mut unvisited = services.iter().map(|service| (service.spec.name.as_str(), service)).collect_map();
+    let mut unvisited =
+        services.iter().map(|service| (service.spec.name.as_str(), service)).collect::<BTreeMap<_, _>>();
     // Each entry says whether the dependencies of its service are done.
     let mut pending = Vec::from_iter(names.iter().rev().map(|name| (name.as_str(), false)));
     let mut order = Vec::new();

@@ -24,7 +24,6 @@ use crate::opts;
 use async_trait::async_trait;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use compact::Collect;
 use deploy::project::ConvertedProject;
 use deploy::verdict::Verdict;
 use deploy::{AppliedStack, Consent, Context as _, LocalImages, Options, Outcome, ResolveImage, StackSession};
@@ -33,6 +32,7 @@ use model::DeploymentPolicy;
 use serde::Serialize;
 use stack::{BuildMode, Dialect, PullPolicy, Stack};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use with_data::{DataRollback, ShownBackup};
 
@@ -525,7 +525,8 @@ impl<'a> Invocation<'a> {
         }
         if self.offers_https && has_succeeded && https::offer(ctx, &self.report.progress.urls).await? {
             let services = status::request(ctx, Some(name)).await?.stacks.into_iter().flat_map(|stack| stack.services);
-            self.report.progress.urls = Vec::from_iter(services.flat_map(|service| service.urls).collect_set());
+            self.report.progress.urls =
+                Vec::from_iter(services.flat_map(|service| service.urls).collect::<BTreeSet<_>>());
         }
         self.report.progress.urls.iter().try_for_each(|url| ctx.line(url))?;
         if self.policy.has_own_output && has_succeeded {

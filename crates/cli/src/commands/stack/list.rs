@@ -5,7 +5,6 @@ use crate::error::CliError;
 use crate::format::view::{Row, TableView, row};
 use crate::format::{duration, natural_cmp};
 use clap::Args;
-use compact::Sort;
 use docker_api::{Service, StackCopy};
 use std::collections::BTreeMap;
 
@@ -51,7 +50,7 @@ pub(super) async fn run(ctx: &Context, args: &LsArgs) -> Result<(), CliError> {
         }
     }
     let mut stacks: Vec<(&str, Vec<&Service>)> = stacks.into_iter().collect();
-    stacks.sort_compact_by(|(one, _), (other, _)| natural_cmp(one, other));
+    stacks.sort_by(|(one, _), (other, _)| natural_cmp(one, other));
     let rows: Vec<Row> = stacks
         .iter()
         .map(|(name, services)| row! { "Name": *name, "Services": services.len().to_string(), "Orchestrator": "Swarm" })
@@ -67,7 +66,7 @@ pub(super) async fn run(ctx: &Context, args: &LsArgs) -> Result<(), CliError> {
 async fn list_copies(ctx: &Context, args: &LsArgs) -> Result<(), CliError> {
     let mut copies = deploy::list_copies(ctx).await?;
     copies.retain(|copy| !copy.drill);
-    copies.sort_compact_by(|one, other| natural_cmp(&one.name, &other.name));
+    copies.sort_by(|one, other| natural_cmp(&one.name, &other.name));
     let to_row = |copy: &StackCopy| {
         row! {
             "Name": copy.name.as_str(),

@@ -9,7 +9,6 @@ use crate::commands::volume;
 use crate::context::{Context, each};
 use crate::error::{CliError, EXIT_INTERRUPTED};
 use clap::Args;
-use compact::Collect;
 use deploy::removal::{self, Removal, Scope, StackObject, wait_for_tasks};
 use docker_api::{GoDuration, StackVolume, StopRequest};
 use std::collections::BTreeSet;
@@ -82,7 +81,7 @@ pub(crate) async fn apply(ctx: &Context, removals: &[Removal<'_>], args: &RmArgs
     }
     let objects = removal::objects(removals);
     let is_removed = removal::commit(ctx, &objects).await?;
-    let mut remaining: BTreeSet<String> = objects.iter().map(|object| object.id.clone()).collect_set();
+    let mut remaining: BTreeSet<String> = objects.iter().map(|object| object.id.clone()).collect();
     let mut result = each!(ctx, objects, async |StackObject { kind, name, id }: &StackObject| {
         ctx.line(format!("Removing {kind} {name}"))?;
         let failed = |error| CliError::text(format!("failed to remove {kind} {name}: {error}"));

@@ -10,7 +10,6 @@ use crate::error::CliError;
 use crate::format::screen::{Color, Screen};
 use crate::format::{duration, short_digests, stale_copy};
 use clap::Args;
-use compact::Collect;
 use deploy::project::short_name;
 use deploy::stack_name;
 use docker_api::{GoTime, MountReport, ServiceReport, StackReport, StatusReport, SwarmVolume, VolumeCopy};
@@ -79,9 +78,9 @@ pub(super) fn host_of(url: &str) -> &str {
 /// Returns the hosts that have an `https` URL, but no certificate.
 pub(super) fn hosts_without_certificate(report: &StatusReport) -> BTreeSet<&str> {
     let urls = report.stacks.iter().flat_map(|stack| &stack.services).flat_map(|service| &service.urls);
-    let secure = urls.filter(|url| url.starts_with("https://")).map(|url| host_of(url)).collect_set();
+    let secure = urls.filter(|url| url.starts_with("https://")).map(|url| host_of(url)).collect::<BTreeSet<_>>();
     let lacking = report.stacks.iter().flat_map(|stack| &stack.certificates).filter(|own| own.expires_at.is_none());
-    lacking.map(|own| own.host.as_str()).filter(|host| secure.contains(host)).collect_set()
+    lacking.map(|own| own.host.as_str()).filter(|host| secure.contains(host)).collect()
 }
 
 /// Returns the error for a stack that the user cannot find.

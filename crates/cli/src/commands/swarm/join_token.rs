@@ -9,7 +9,6 @@ use crate::format::duration;
 use crate::format::view::{Row, TableView, row};
 use crate::opts;
 use clap::{Args, Subcommand};
-use compact::Collect;
 use docker_api::{GoDuration, Node, Swarm, TokenCreateRequest, TokenCreateResponse, TokenSummary};
 use std::time::Duration;
 
@@ -147,7 +146,7 @@ async fn create(ctx: &Context, args: CreateArgs) -> Result<(), CliError> {
         role: args.role.clone(),
         ttl: args.ttl.unwrap_or_default(),
         uses: args.uses.unwrap_or_default(),
-        labels: args.label.into_iter().collect_map(),
+        labels: args.label.into_iter().collect(),
     };
     let response = ctx.client.post("/swarmlite/tokens", &[], &request).await?;
     let created: TokenCreateResponse = decode("POST /swarmlite/tokens", &response)?;

@@ -7,7 +7,6 @@ use crate::error::CliError;
 use crate::format::duration::ago;
 use crate::format::view::{Row, TableView, row};
 use crate::format::{natural_cmp, size, stale_copy};
-use compact::Sort;
 use docker_api::{BackupSummary, DrillSummary, SwarmVolume, VolumeCopy, VolumeOperation};
 use std::time::Duration;
 
@@ -53,7 +52,7 @@ pub(super) async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
     };
     let query = if shows_size { vec![("size", "1".to_owned())] } else { vec![] };
     let mut volumes: Vec<SwarmVolume> = ctx.client.get("/swarmlite/volumes", &query).await?;
-    volumes.sort_compact_by(|a, b| natural_cmp(&a.name, &b.name));
+    volumes.sort_by(|a, b| natural_cmp(&a.name, &b.name));
     let rows: Vec<Row> = volumes.iter().map(|volume| to_row(volume, ctx.now())).collect();
     let view = if volumes.iter().any(|volume| volume.drill.is_some()) { DRILL_VIEW } else { VIEW };
     ctx.list(&view, &rows, args.format.as_deref(), args.quiet)?;

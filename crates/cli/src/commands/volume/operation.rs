@@ -10,7 +10,6 @@ use crate::error::{CliError, until_interrupted};
 use crate::format::duration::{human, lowercase_first};
 use crate::{opts, terminal};
 use clap::Args;
-use compact::Collect;
 use docker_api::{Service, SwarmVolume, Task, VolumeCopy, VolumeNode, VolumeOperation};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -296,7 +295,7 @@ async fn report_success(ctx: &Context, operation: &VolumeOperation, output: &Out
     }
     let Some(node) = node_of_tasks(operation) else { return Ok(()) };
     let copies = volumes.iter().flat_map(|volume| &volume.copies).filter(|copy| copy.node.id == node.id);
-    let names: BTreeSet<&String> = copies.flat_map(|copy| &copy.services).collect_set();
+    let names: BTreeSet<&String> = copies.flat_map(|copy| &copy.services).collect();
     wait_for_services(ctx, names.into_iter(), operation, output).await
 }
 

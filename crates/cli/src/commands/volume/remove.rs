@@ -13,7 +13,6 @@ use crate::format::stale_copy::{last_use, listed};
 use crate::terminal;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use compact::Collect;
 use docker_api::{Node, SwarmVolume, VolumeCopy, VolumeOperation};
 use std::collections::BTreeSet;
 
@@ -148,12 +147,12 @@ async fn report_dropped_records(
     let is_deleted =
         |copy: &VolumeCopy| removal.removes.iter().any(|r| r.node.id == copy.node.id && r.name == copy.name);
     let earlier = all_copies(before).filter(|copy| !copy.directory.is_empty() || !is_deleted(copy));
-    for place in earlier.chain(all_copies(&after)).filter(|copy| copy.foreign).map(place).collect_set() {
+    for place in earlier.chain(all_copies(&after)).filter(|copy| copy.foreign).map(place).collect::<BTreeSet<_>>() {
         ctx.line(format_args!("Keeping {place}: the swarm did not create it."))?;
     }
     let kept = all_copies(&after).map(|copy| (&copy.node.id, &copy.name));
     let kept_or_deleted: BTreeSet<_> =
-        kept.chain(removal.removes.iter().map(|copy| (&copy.node.id, &copy.name))).collect_set();
+        kept.chain(removal.removes.iter().map(|copy| (&copy.node.id, &copy.name))).collect();
     for VolumeCopy { node, name, .. } in before.copies.iter().chain(&before.stale_copies) {
         if !kept_or_deleted.contains(&(&node.id, name)) {
             // Do not suggest a command that deletes the data. The user might run it on a new node that has the same
@@ -204,7 +203,7 @@ async fn confirm(ctx: &Context, selection: &Selection<'_>) -> Result<bool, CliEr
         (host, "") => format!(" on node {host}"),
         (host, directory) => format!(" on node {host} (except the files in {directory})"),
     };
-    let places: BTreeSet<String> = selected.iter().map(describe).collect_set();
+    let places: BTreeSet<String> = selected.iter().map(describe).collect();
     let question = format!(
         "WARNING! This will delete volume {name}{}. Its data can be brought back for up to 7 days, and backups are \
          kept.\n{QUESTION}",

@@ -1,7 +1,6 @@
 //! The requests of a backup: its commands, the point, the swarm's state, and the cleanup.
 
 use super::{Attempt, Outcome, unexpected_response};
-use compact::Collect;
 use control::backup_settings::{SwarmBackup, credentials, secret_version};
 use control::volume_moves::group::unfinished_tasks;
 use features::volume_operations::advance::PhaseResult;
@@ -122,7 +121,7 @@ impl Attempt<'_> {
             _ => Consistency::Frozen,
         };
         let point = NewPoint {
-            volumes: result.volumes.keys().map(|name| (name.clone(), consistency(name))).collect_map(),
+            volumes: result.volumes.keys().map(|name| (name.clone(), consistency(name))).collect(),
             label: point_label(self.snapshot, self.operation),
             swarm: self.swarm()?,
             time: self.now,
@@ -171,7 +170,7 @@ impl Attempt<'_> {
         let (operation, keep_all) = (self.operation, BackupRetention::default());
         let (source, swarm) = (self.source()?, self.swarm()?);
         let retention = settings::retention_of_points(self.snapshot, operation).map_err(VolumeFailure::permanent)?;
-        let mut own = self.list_points(source, operation.volumes.keys().cloned().collect_set()).await?;
+        let mut own = self.list_points(source, operation.volumes.keys().cloned().collect::<BTreeSet<_>>()).await?;
         own.retain(|point| point.info.swarm == swarm.as_str());
 
         // A series of stack copies must not displace the source's own backups.

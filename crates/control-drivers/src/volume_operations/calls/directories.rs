@@ -1,14 +1,13 @@
 //! The requests of a restore for the data that is in a host directory: a host path, or a volume that binds one.
 
 use super::{Attempt, Outcome, unexpected_response};
-use compact::Collect;
 use control::volume_location::node_name;
 use features::volume_operations::advance::PhaseResult;
 use features::volume_operations::staging::staging_name;
 use model::OperationVolume;
 use model::Task;
 use model::{DataQuery, DirectoryStep, Mount, VolumeFailure, VolumeName, VolumeRequest, VolumeResponse};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Returns true if the data is in the directory of another of the volumes, whose restore brings it along.
@@ -48,8 +47,8 @@ impl Attempt<'_> {
     /// Fails if a container that the swarm cannot stop writes to the data that a stack's restore replaces.
     pub(super) async fn require_no_foreign_writers(&self) -> Outcome {
         let (target, names) = (self.target()?, || self.operation.volumes.keys());
-        let volumes = names().filter(|name| name.host_path().is_none()).cloned().collect_set();
-        let paths = names().filter_map(|name| name.host_path().map(str::to_owned)).collect_set();
+        let volumes = names().filter(|name| name.host_path().is_none()).cloned().collect::<BTreeSet<_>>();
+        let paths = names().filter_map(|name| name.host_path().map(str::to_owned)).collect::<BTreeSet<_>>();
         let query = DataQuery { volumes, paths, ..DataQuery::default() };
         let VolumeResponse::Data(found) = self.call(target, VolumeRequest::FindData(query)).await? else {
             return Err(unexpected_response());

@@ -1,7 +1,6 @@
 //! The restores that need no repository: those from stale copies, and those that start with empty volumes.
 
 use super::{Attempt, Outcome, both_ends, unexpected_response};
-use compact::Collect;
 use control::volume_location::node_name;
 use control::volume_moves::group::mount_labels;
 use features::volume_operations::advance::PhaseResult;
@@ -122,6 +121,7 @@ impl Attempt<'_> {
     pub(super) async fn prepare_empty_volumes(&self, result: &mut PhaseResult) -> Outcome {
         let mut found = self.inspect(self.target()?, result.volumes.keys().cloned().collect(), true).await?;
         found.retain(|_, usage| usage.unsupported.is_none());
-        self.stage(found.into_keys().map(|name| (name, VolumeUsage::default())).collect_map(), result).await
+        self.stage(found.into_keys().map(|name| (name, VolumeUsage::default())).collect::<BTreeMap<_, _>>(), result)
+            .await
     }
 }

@@ -2,7 +2,6 @@
 
 use super::{Attempt, Outcome, both_ends, unexpected_response};
 use crate::volume_operations::executor::VolumeExecutor;
-use compact::Collect;
 use control::InjectedBugs;
 use control::volume_location::node_name;
 use features::standby::is_of_source;
@@ -41,7 +40,7 @@ fn as_move(standby: &Standby, side: Side) -> VolumeOperation {
         meta: standby.meta.clone(),
         kind: OperationKind::Move,
         trigger: OperationTrigger::Standby,
-        volumes: standby.volumes.iter().map(|name| (name.clone(), Default::default())).collect_map(),
+        volumes: standby.volumes.iter().map(|name| (name.clone(), Default::default())).collect(),
         source: Some(standby.source.clone()),
         target: Some(standby.node.clone()),
         phase: OperationPhase::Preparing,

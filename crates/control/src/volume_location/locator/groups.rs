@@ -4,7 +4,6 @@ use super::VolumeLocator;
 use crate::node_fault;
 use crate::volume_location::hold::operation_in_progress;
 use crate::volume_location::host_paths::{local_paths, only_node};
-use compact::Collect;
 use model::{Mount, MountKind, NodeId, STACK_LABEL, Service, ServiceId, Task, VolumeName};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,7 +78,7 @@ fn index(snapshot: &Snapshot) -> BTreeMap<Link<'_>, Vec<&Service>> {
     let mut written: BTreeSet<&Path> = BTreeSet::new();
     for service in snapshot.services().map(AsRef::as_ref).filter(|service| is_single(service)) {
         written.extend(local_paths(service, &service.spec.task).map(Path::new));
-        for link in mount_links(service).chain(project_link(service)).collect_set() {
+        for link in mount_links(service).chain(project_link(service)).collect::<BTreeSet<_>>() {
             let group = members.entry(link).or_default();
             group.extend((group.len() < GROUP_MAX).then_some(service));
         }
@@ -107,7 +106,7 @@ impl<'a> VolumeLocator<'a> {
     pub(crate) fn companions(&mut self, service: &Service) -> Vec<&'a Service> {
         let Some(own) = self.snapshot.service(&service.id).filter(|own| is_single(own)) else { return Vec::new() };
         let (mut links, mut found): (Vec<Link<'a>>, Vec<&'a Service>) = (mount_links(own).collect(), Vec::new());
-        let (mut seen_links, mut seen) = (BTreeSet::new(), compact::set([&own.id]));
+        let (mut seen_links, mut seen) = (BTreeSet::new(), BTreeSet::from([&own.id]));
         while let Some(link) = links.pop() {
             if !seen_links.insert(link.clone()) {
                 continue;

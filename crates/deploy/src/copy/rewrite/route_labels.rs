@@ -3,7 +3,6 @@
 
 use super::{Names, Rewriter, edit_list, remove_labels};
 use crate::copy::hosts::{Hosts, hosts_of, rule_syntax, traefik_object};
-use compact::{Collect, Sort};
 use docker_api::ServiceSpec;
 use routes::{Labels, NativeRoute, RuleSyntax};
 use stack::{Stack, StackService};
@@ -34,7 +33,7 @@ pub(super) fn rewrite(rewriter: &mut Rewriter<'_>, stack: &mut Stack, networks: 
     }
     let mut specs: Vec<&ServiceSpec> = stack.services.iter().map(|service| &service.spec).collect();
     // Use the order of the file, so that a new dependency does not change the main host.
-    specs.sort_compact_by_key(|spec| {
+    specs.sort_by_key(|spec| {
         let origin = stack.origins.get(&("service".to_owned(), spec.name.clone()));
         origin.map(|origin| (origin.location.file.clone(), origin.location.line))
     });
@@ -59,7 +58,7 @@ pub(super) fn rewrite(rewriter: &mut Rewriter<'_>, stack: &mut Stack, networks: 
     let renames = Renames {
         prefix: rewriter.prefix.to_ascii_lowercase(),
         hosts,
-        defined: defined.map(|(section, name, _)| (section.to_owned(), name.to_owned())).collect_set(),
+        defined: defined.map(|(section, name, _)| (section.to_owned(), name.to_owned())).collect(),
         networks,
         secrets,
         keeps_priorities: !has_native_routes,
@@ -137,7 +136,7 @@ fn add_traefik_port(spec: &mut ServiceSpec, port: u16) {
     let has_rule = |syntax: RuleSyntax| labels.iter().any(|label| rule_syntax(label) == Some(syntax));
     let objects = labels.iter().filter_map(|label| traefik_object(label));
     let mut names: BTreeSet<&str> =
-        objects.filter(|(section, ..)| *section == "services").map(|(_, name, _)| name).collect_set();
+        objects.filter(|(section, ..)| *section == "services").map(|(_, name, _)| name).collect();
     if names.is_empty() && has_rule(RuleSyntax::Http) {
         names.insert(&spec.name);
     }

@@ -21,7 +21,6 @@ use crate::deployment::Deployment;
 use crate::error::CommandError;
 use crate::lookup::{Capability, find_host_paths};
 use crate::{grant, resolve};
-use compact::Collect;
 use docker_api::{ProjectContainer, ProjectImage, ResolvedImage, ServiceSpec};
 use labels::TAKEOVER_IMAGE;
 use model::{ImageReference, familiar_name};
@@ -158,7 +157,7 @@ impl Deployment<'_> {
             let held = old.labels.get(TAKEOVER_IMAGE).filter(|held| *held == image_of(old) && tag_of(held) == tag)?;
             Some((tag, held.clone()))
         });
-        let mut holds = held.collect_map();
+        let mut holds = held.collect::<BTreeMap<_, _>>();
         if !holds.is_empty() {
             let pushed = resolve::pushed_tags(self.ctx).await?;
             holds.retain(|tag, _| !pushed.contains(tag));

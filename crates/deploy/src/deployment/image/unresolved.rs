@@ -3,7 +3,6 @@
 use super::image_of;
 use crate::context::list_in_stack;
 use crate::deployment::{Deployment, ResolvedService};
-use compact::Collect;
 use docker_api::{DryRunReport, PlanEnd, ResolvedImage, StackChanges, Task};
 use model::ImageReference;
 use std::collections::BTreeSet;
@@ -41,7 +40,7 @@ impl Deployment<'_> {
     /// that no task of the stack has run. The manager's simulation assumes that all images are available.
     pub(in crate::deployment) async fn qualify_outcome(&self, changes: &StackChanges, plan: &mut DryRunReport) {
         let is_unresolved = |image: &&str| self.known.found.get(*image).is_some_and(|found| found.digest.is_empty());
-        let mut doubtful = changes.services.iter().map(image_of).filter(is_unresolved).collect_set();
+        let mut doubtful = changes.services.iter().map(image_of).filter(is_unresolved).collect::<BTreeSet<_>>();
         if doubtful.is_empty() || plan.end() != PlanEnd::Settled {
             return;
         }

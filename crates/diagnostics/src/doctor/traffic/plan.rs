@@ -3,7 +3,6 @@
 use crate::doctor::{Evidence, expected_routes, uses_tls};
 use crate::why::connectivity::{ProbePlan, ProbeResponse};
 use crate::why::route_list::RouteStatus;
-use compact::{Collect, Sort};
 use control::allocator::endpoint::ingress;
 use control::volume_location::node_name;
 use model::{
@@ -70,12 +69,12 @@ impl TrafficRound {
     pub fn new(snapshot: &Snapshot, evidence: &Evidence, now: Timestamp) -> TrafficRound {
         let reports = evidence.probes.iter().filter_map(|(id, response)| Some((id, response.report.as_ref().ok()?)));
         let real = reports.filter(|(_, report)| matches!(report.data_path, DataPathReport::Probed { .. }));
-        let planner = Planner { snapshot, nodes: real.map(|(id, report)| (id, report.is_behind_nat)).collect_map() };
+        let planner = Planner { snapshot, nodes: real.map(|(id, report)| (id, report.is_behind_nat)).collect() };
         let mut round = TrafficRound::default();
         planner.add_ports(&mut round);
         planner.add_routes(&mut round, &expected_routes(snapshot, evidence, now));
         let connections = round.paths.iter().flat_map(|path| path.listeners.iter().chain([&path.connection]));
-        for (node, probe) in connections.collect_set() {
+        for (node, probe) in connections.collect::<BTreeSet<_>>() {
             round.plan.requests.entry(node.clone()).or_default().traffic.push(*probe);
         }
         round
@@ -128,7 +127,7 @@ impl<'a> Planner<'a> {
             all.extend(testable.take(TARGETS_MAX).enumerate().map(|(rank, (port, at))| (rank, at, port, service)));
         }
         // Every service gets a turn before one gets a second.
-        all.sort_compact_by_key(|(rank, at, ..)| (*rank, *at));
+        all.sort_by_key(|(rank, at, ..)| (*rank, *at));
         for (_, at, port, service) in all.into_iter().take(TARGETS_MAX) {
             self.add_port(round, service, port, at);
         }
@@ -178,9 +177,9 @@ impl<'a> Planner<'a> {
             }
         }
         // Every node with tasks gets a turn before one gets a second.
-        targets.sort_compact_by_key(|(turn, ..)| *turn);
+        targets.sort_by_key(|(turn, ..)| *turn);
         targets.truncate(TARGETS_MAX);
-        let schemes: BTreeSet<bool> = routes.iter().map(uses_tls).collect_set();
+        let schemes: BTreeSet<bool> = routes.iter().map(uses_tls).collect();
         for &node in self.nodes.keys().filter(|node| self.has_proxy(node)) {
             round.paths.extend(schemes.iter().filter_map(|&is_tls| self.proxy_from_peer(node, is_tls)));
             round.has_routes |= routes.iter().any(|route| route.port.is_some());

@@ -6,7 +6,6 @@ use crate::doctor::finding::Severity::{Advice, NotChecked, Problem};
 use crate::doctor::{Case, NAMED_MAX};
 use crate::why::connectivity::ProbeFailure;
 use crate::why::format::join_list;
-use compact::Collect;
 use control::volume_location::node_name;
 use model::{NodeId, TrafficOutcome};
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,7 +77,7 @@ impl TrafficRound {
 
 /// Counts the verdicts of the `last` round. A failure counts only if the `first` round had it too.
 fn tally<'a>(first: &'a TrafficRound, last: &'a TrafficRound) -> BTreeMap<(Leg, &'a NodeId), Tally<'a>> {
-    let (earlier, mut all) = (first.failures().collect_set(), BTreeMap::<_, Tally<'a>>::new());
+    let (earlier, mut all) = (first.failures().collect::<BTreeSet<_>>(), BTreeMap::<_, Tally<'a>>::new());
     for path in &last.paths {
         let Some(verdict) = last.judge(path) else { continue };
         let tally = all.entry((path.leg, &path.node)).or_default();

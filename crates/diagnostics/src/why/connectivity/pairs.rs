@@ -3,7 +3,6 @@
 
 use super::{Fault, FaultKind, ProbePlan};
 use crate::why::format::{DisplayNames, join_list};
-use compact::{Collect, Sort};
 use model::{DataPathReport, NodeId, ProbeReport};
 use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
@@ -102,10 +101,10 @@ pub(in crate::why) fn faults(state: &Snapshot, pairs: &Pairs) -> Vec<Fault> {
                 rest.remove(node);
             }
             let mut named: Vec<String> = others.iter().map(|other| names.node(other)).collect();
-            named.sort_compact();
+            named.sort();
             let line =
                 format!("{} cannot connect to {}: {reason}", names.node(node), join_list(&named, "and", named.len()));
-            faults.push(Fault { kind, nodes: others.into_iter().chain([node]).cloned().collect_set(), line });
+            faults.push(Fault { kind, nodes: others.into_iter().chain([node]).cloned().collect(), line });
         }
     }
     faults

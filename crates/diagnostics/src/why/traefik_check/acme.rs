@@ -4,7 +4,6 @@
 
 use super::Severity::{Broken, Note};
 use super::{Comparison, Finding, shell_word, swarm_update};
-use compact::Sort;
 use control::acme_settings::AcmeSettings;
 
 /// The known ACME servers, as (host, name for `--acme-server`). The first is Traefik's default.
@@ -33,9 +32,7 @@ struct Resolver {
 pub(super) fn compare(comparison: &mut Comparison<'_>) -> Vec<Finding> {
     let names = comparison.options.names("certificatesresolvers");
     let mut all: Vec<Resolver> = names.iter().filter_map(|name| Resolver::read(comparison, name)).collect();
-    all.sort_compact_by_key(|resolver| {
-        (resolver.server == Some("letsencrypt-staging"), resolver.dns_provider.is_none())
-    });
+    all.sort_by_key(|resolver| (resolver.server == Some("letsencrypt-staging"), resolver.dns_provider.is_none()));
     let Some((main, others)) = all.split_first() else { return Vec::new() };
     comparison.acme_storage = Some(main.storage.clone());
     let (spec, mut findings) = (&comparison.cluster.spec, Vec::new());

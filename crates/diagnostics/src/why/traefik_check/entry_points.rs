@@ -4,7 +4,6 @@
 
 use super::Severity::{Broken, Exposed, Note};
 use super::{Comparison, swarm_update};
-use compact::{Collect, Sort};
 use control::acme_settings::AcmeSettings;
 use control::routing::WEB_PORTS;
 use ipnet::IpNet;
@@ -82,11 +81,11 @@ fn compare_names(comparison: &mut Comparison<'_>, served: &[EntryPoint]) {
 
 fn compare_middlewares(comparison: &mut Comparison<'_>, served: &[EntryPoint]) {
     let local = |name: &String| name.trim_end_matches("@swarm").trim_end_matches("@docker").to_ascii_lowercase();
-    let mut known: BTreeSet<String> = comparison.settings.middlewares.iter().map(local).collect_set();
+    let mut known: BTreeSet<String> = comparison.settings.middlewares.iter().map(local).collect();
     let mut subject = None;
     // Port 80 comes first, because its middleware is usually the redirect to HTTPS.
     let mut served: Vec<_> = served.iter().collect();
-    served.sort_compact_by_key(|entry| entry.role);
+    served.sort_by_key(|entry| entry.role);
     for key in served.iter().map(|entry| entry.key("http.middlewares")) {
         for name in comparison.options.take_list(&key).into_iter().filter(|name| known.insert(local(name))) {
             comparison.settings.middlewares.push(name);

@@ -14,7 +14,6 @@ mod tests;
 
 use super::format::join_list;
 use super::route_list::CertificateIndex;
-use compact::{Collect, Sort};
 use control::certificate_use::ParseCertificate;
 use control::http_routes::traefik_names::runs_traefik;
 use model::{Cluster, Service, Timestamp};
@@ -146,7 +145,7 @@ pub fn check(
         services::compare(&mut comparison, traefik, &CertificateIndex::new(snapshot, parse), now);
     // Users apply the fixes in order. Enabling ACME and activating the routes must come after the other fixes.
     comparison.findings.extend(acme.into_iter().chain(activation));
-    comparison.findings.sort_compact_by_key(|finding| finding.severity == Severity::Note);
+    comparison.findings.sort_by_key(|finding| finding.severity == Severity::Note);
     Ok(CheckReport { routes, findings: comparison.findings })
 }
 
@@ -196,7 +195,7 @@ impl Comparison<'_> {
         for section in IRRELEVANT {
             self.options.take_section(section);
         }
-        let unknown: BTreeSet<String> = self.options.keys().cloned().collect_set();
+        let unknown: BTreeSet<String> = self.options.keys().cloned().collect();
         for key in unknown {
             let request_timeouts = [".readtimeout", ".writetimeout", ".responseheadertimeout"];
             let fix = match request_timeouts.iter().any(|option| key.ends_with(option)) {

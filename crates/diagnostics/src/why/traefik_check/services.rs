@@ -6,7 +6,6 @@ use super::Severity::{Broken, Exposed, Note};
 use super::{Comparison, Finding, NAMED_MAX, shell_word, swarm_update};
 use crate::why::format::join_list;
 use crate::why::route_list::{CertificateIndex, has_own_network, with_proxy};
-use compact::Collect;
 use control::routing;
 use model::{Service, Timestamp};
 use routes::{LabelError, LabelErrorCause, Labels, ParsedLabels, Resolution, RouteTable};
@@ -39,7 +38,7 @@ pub(super) fn compare(
     let secure = parsed.iter().flat_map(|own| &own.routes).filter(|route| route.entry_points.https).map(|r| &r.rule);
     let terminated = parsed.iter().flat_map(|own| &own.tcp_routes).filter(|r| !r.is_passthrough).map(|r| &r.rule);
     let tls_hosts: BTreeSet<String> =
-        secure.chain(terminated).flat_map(|r| r.hosts()).map(ToString::to_string).collect_set();
+        secure.chain(terminated).flat_map(|r| r.hosts()).map(ToString::to_string).collect();
     let mut activation = Vec::new();
     if comparison.cluster.spec.policy.route_nodes.is_none() {
         activation.push(Finding::new(Broken, "swarm", "the proxy is off", swarm_update("route-nodes", "managers")));

@@ -2,7 +2,6 @@
 //! file, the flags, or the `TRAEFIK_*` environment variables.
 
 use super::{Finding, Severity};
-use compact::Collect;
 use model::{ContainerSpec, DependencyFile, DependencyId, Service};
 use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
@@ -132,7 +131,9 @@ fn script_words(script: &str) -> Vec<String> {
 fn from_environment(container: &ContainerSpec) -> StaticConfig {
     let variables = container.env.iter().filter_map(|variable| variable.strip_prefix("TRAEFIK_")?.split_once('='));
     StaticConfig(
-        variables.map(|(name, value)| (name.to_ascii_lowercase().replace('_', "."), value.to_owned())).collect_map(),
+        variables
+            .map(|(name, value)| (name.to_ascii_lowercase().replace('_', "."), value.to_owned()))
+            .collect::<BTreeMap<_, _>>(),
     )
 }
 
@@ -146,7 +147,7 @@ impl StaticConfig {
     /// Returns the names directly below a section, such as those of the entry points.
     pub(super) fn names(&self, section: &str) -> BTreeSet<String> {
         let names = self.0.keys().filter_map(|key| key.strip_prefix(section)?.strip_prefix('.')?.split('.').next());
-        names.map(str::to_owned).collect_set()
+        names.map(str::to_owned).collect()
     }
 
     /// Removes an option, and returns its value unless that is empty.

@@ -2,7 +2,6 @@
 
 use super::tree::{self, DEPTH_MAX, Tree};
 use base64::Engine as _;
-use compact::Sort;
 use rustix::fs::{Dir, OFlags};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -129,7 +128,7 @@ impl<W: Write> Packer<'_, W> {
             let part: Result<Vec<Vec<u8>>, _> = names.by_ref().take(limit).collect();
             let mut part = part.map_err(|errno| located(errno.into()))?;
             // As with Docker, equal directories give equal archives on every node.
-            part.sort_compact();
+            part.sort();
             for child in part.iter().map(Vec::as_slice).filter(|child| !matches!(*child, b"." | b"..")) {
                 match tree::handle(handle, OsStr::from_bytes(child)) {
                     // The container has deleted it meanwhile.

@@ -2,7 +2,6 @@
 #![allow(clippy::disallowed_methods)] // `/proc` is kernel state, not files on disk
 
 use crate::docker::sockets::listening;
-use compact::Collect;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::BufReader;
@@ -50,7 +49,7 @@ impl Finder {
         let found = sockets.iter().filter(|(inode, (_, port))| {
             of_servers.contains(*inode) || of_init.contains(*inode) && activated.contains(port)
         });
-        self.found = found.map(|(_, listener)| *listener).collect_set();
+        self.found = found.map(|(_, listener)| *listener).collect();
         self.sockets = sockets;
         Some(())
     }
@@ -59,7 +58,7 @@ impl Finder {
 fn listening_sockets(proc: &Path) -> BTreeMap<u64, Listener> {
     let tables = ["net/tcp", "net/tcp6"].into_iter().filter_map(|name| fs::File::open(proc.join(name)).ok());
     let all = tables.map(BufReader::new).flat_map(listening);
-    all.filter_map(|(listener, inode)| Some((inode?, listener))).collect_map()
+    all.filter_map(|(listener, inode)| Some((inode?, listener))).collect()
 }
 
 /// Returns the socket inodes of the servers. The processes of sessions do not count: they listen on forwarded ports.
@@ -70,14 +69,14 @@ fn server_sockets(proc: &Path) -> BTreeSet<u64> {
         let read = |name: &str| fs::read_to_string(process.join(name)).unwrap_or_default();
         SERVERS.contains(&read("comm").trim_end()) && !is_session(&read("cmdline"))
     });
-    servers.flat_map(|process| sockets_of(&process)).collect_set()
+    servers.flat_map(|process| sockets_of(&process)).collect()
 }
 
 fn sockets_of(process: &Path) -> BTreeSet<u64> {
     let inode = |file: fs::DirEntry| -> Option<u64> {
         fs::read_link(file.path()).ok()?.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
     };
-    fs::read_dir(process.join("fd")).into_iter().flatten().flatten().filter_map(inode).collect_set()
+    fs::read_dir(process.join("fd")).into_iter().flatten().flatten().filter_map(inode).collect()
 }
 
 /// Asks systemd for the ports of its SSH sockets.
@@ -89,7 +88,7 @@ async fn activation_ports() -> BTreeSet<u16> {
 
 fn stream_ports(properties: &str) -> BTreeSet<u16> {
     let port = |line: &str| line.strip_suffix(" (Stream)")?.rsplit_once(':')?.1.parse::<u16>().ok();
-    properties.lines().filter_map(port).collect_set()
+    properties.lines().filter_map(port).collect()
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@ use bollard::models::{
     ContainerUpdateBody, MountPoint, PortMap, RestartPolicy, RestartPolicyNameEnum as Policy, VolumeCreateRequest,
 };
 use bollard::query_parameters as query;
-use compact::{Collect, Sort};
 use futures::{StreamExt as _, stream};
 use model::{
     ForeignImage, ForeignMount, FoundData, Mount, MountKind, PortConfig, Protocol, PublishMode, Timestamp,
@@ -105,7 +104,7 @@ fn foreign_mount(mount: MountPoint) -> Option<ForeignMount> {
 }
 
 fn host_ports(bindings: PortMap) -> Vec<PortConfig> {
-    let (bindings, mut ports): (BTreeMap<_, _>, _) = (bindings.into_iter().collect_map(), Vec::new());
+    let (bindings, mut ports): (BTreeMap<_, _>, _) = (bindings.into_iter().collect::<BTreeMap<_, _>>(), Vec::new());
     for (key, bindings) in bindings {
         let (target, protocol) = key.split_once('/').unwrap_or((&key, "tcp"));
         let protocol = [Protocol::Udp, Protocol::Sctp].into_iter().find(|known| known.as_str() == protocol);
@@ -130,18 +129,18 @@ impl Host for DockerEngine {
         let mut found = Vec::new();
         for mut listed in self.list_all_containers().await? {
             let mut mounts: Vec<_> = listed.mounts.take().into_iter().flatten().filter_map(foreign_mount).collect();
-            mounts.sort_compact_by(|a, b| a.target.cmp(&b.target));
+            mounts.sort_by(|a, b| a.target.cmp(&b.target));
             let networks = listed.network_settings.take().and_then(|settings| settings.networks).unwrap_or_default();
             let listed = observe::summary(listed);
             if !listed.labels.contains_key(keeper::VOLUME_LABEL)
                 && !listed.labels.contains_key(super::compose_guard::SERVICE_LABEL)
                 && let Some(mut summary) = ForeignSummary::new(listed, mounts)
             {
-                summary.container.networks = networks.into_keys().collect_set();
+                summary.container.networks = networks.into_keys().collect();
                 found.push(summary);
             }
         }
-        found.sort_compact_by(|a: &ForeignSummary, b| a.container.name.cmp(&b.container.name));
+        found.sort_by(|a: &ForeignSummary, b| a.container.name.cmp(&b.container.name));
         Ok(found)
     }
 
@@ -189,8 +188,11 @@ impl Host for DockerEngine {
     async fn volume_place(&self, name: &VolumeName) -> Result<Option<VolumePlace>, VolumeFailure> {
         Ok(self.inspect_volume(name).await?.map(|volume| VolumePlace {
             directory: host_dir(&volume).map(|dir| dir.display().to_string()),
-            is_shared: !Mount::is_on_local_disk(&volume.driver, &volume.options.into_iter().collect_map()),
-            labels: volume.labels.into_iter().collect_map(),
+            is_shared: !Mount::is_on_local_disk(
+                &volume.driver,
+                &volume.options.into_iter().collect::<BTreeMap<_, _>>(),
+            ),
+            labels: volume.labels.into_iter().collect(),
         }))
     }
 
@@ -234,7 +236,7 @@ impl Host for DockerEngine {
         let mounts = if view == View::Nothing { MountTable::default() } else { MountTable::read().await };
         let deadline = Instant::now() + PROBE_TIMEOUT;
         let found = stream::iter(paths.clone()).map(|path| self.examine_path(path, view, &mounts, deadline));
-        found.buffer_unordered(MAX_CONCURRENT_PROBES).collect::<Vec<_>>().await.into_iter().flatten().collect_map()
+        found.buffer_unordered(MAX_CONCURRENT_PROBES).collect::<Vec<_>>().await.into_iter().flatten().collect()
     }
 
     async fn are_unchanged_since(&self, paths: &BTreeSet<String>, since: Timestamp) -> bool {
@@ -251,6 +253,6 @@ impl Host for DockerEngine {
             let Probe::Found(resolved, _) = probes::run(&path, false, deadline).await? else { return None };
             Some((path, resolved))
         });
-        found.buffer_unordered(MAX_CONCURRENT_PROBES).collect::<Vec<_>>().await.into_iter().flatten().collect_map()
+        found.buffer_unordered(MAX_CONCURRENT_PROBES).collect::<Vec<_>>().await.into_iter().flatten().collect()
     }
 }

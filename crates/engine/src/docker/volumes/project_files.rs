@@ -16,7 +16,6 @@ use super::threads::blocking;
 use crate::VolumeWork;
 use crate::docker::DockerEngine;
 use crate::docker::describe::ContainerRoot;
-use compact::Collect;
 use model::limits::{ARCHIVE_BYTES_MAX, CONFIG_BYTES_LIMIT};
 use model::{Data, FileVersions, PROJECT_FILES_NAME, VolumeFailure, VolumeName};
 use parking_lot::Mutex;
@@ -118,7 +117,7 @@ pub(super) async fn hash(
             total -= limit - budget;
             Some((path, files))
         });
-        Ok(hashed.collect_map())
+        Ok(hashed.collect::<BTreeMap<_, _>>())
     })
     .await
 }

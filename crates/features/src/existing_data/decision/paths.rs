@@ -3,7 +3,6 @@
 use super::{CHOOSE_NODE, Candidate, Decision, is_shared};
 use crate::existing_data::mounts::PathMount;
 use crate::host_paths::content;
-use compact::Collect;
 use control::volume_location::known_presence;
 use control::volumes::recorded_mounts;
 use model::{CopyOrigin, DataSource, Node, NodeId, PathLocation, PathPresence, RecordedMount, Service};
@@ -48,11 +47,11 @@ impl<'a> Decision<'a> {
         }
         all.retain(|one| self.is_allowed(service, one.node));
         let mut with_data: BTreeSet<NodeId> =
-            all.iter().filter(|one| one.found.has_data).map(|one| one.node.clone()).collect_set();
+            all.iter().filter(|one| one.found.has_data).map(|one| one.node.clone()).collect();
         // An empty directory is no substitute for files that the service only reads, or for shared storage.
         let has_path: BTreeSet<&NodeId> = match !with_data.is_empty() && (is_shared || !is_written) {
-            true => with_data.iter().collect_set(),
-            false => all.iter().map(|one| one.node).collect_set(),
+            true => with_data.iter().collect::<BTreeSet<_>>(),
+            false => all.iter().map(|one| one.node).collect::<BTreeSet<_>>(),
         };
         // An empty directory may be one that a task has created, and is no reason to keep a service from its volumes.
         let is_prepared = (is_new || known.is_some_and(|known| known.presence.is_some()))
@@ -63,7 +62,7 @@ impl<'a> Decision<'a> {
             !has_path.is_empty() && !is_created && !has_path.contains(node) && self.is_allowed(service, node)
         };
         let lacking: BTreeSet<NodeId> =
-            findings.keys().filter(|node| has_answered(node)).filter(lacks).cloned().collect_set();
+            findings.keys().filter(|node| has_answered(node)).filter(lacks).cloned().collect();
         // A network file system that only one node mounts is that node's.
         let is_shared = is_shared && (has_path.len() > 1 || lacking.is_empty());
         let chooses = is_written && !is_shared && service.spec.mode.has_single_slot();
@@ -75,7 +74,7 @@ impl<'a> Decision<'a> {
                 .or_else(|| self.recorded_node(service, path))
                 .or(home.filter(|home| with_data.contains(home)))
         {
-            with_data = compact::set([node]);
+            with_data = BTreeSet::from([node]);
         } else if chooses && with_data.len() > 1 && !all.iter().all(|one| one.found.is_file) {
             self.report(
                 service,
@@ -140,7 +139,8 @@ impl<'a> Decision<'a> {
                 .or_else(|| found?.first().cloned())
         };
         let writers = before.services().map(AsRef::as_ref).chain(&self.result.services).filter(writes);
-        let mut nodes = writers.filter_map(node_of).filter(|node| self.is_allowed(service, node)).collect_set();
+        let mut nodes =
+            writers.filter_map(node_of).filter(|node| self.is_allowed(service, node)).collect::<BTreeSet<_>>();
         nodes.pop_first().filter(|_| nodes.is_empty())
     }
 }

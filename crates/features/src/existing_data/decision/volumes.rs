@@ -5,7 +5,6 @@ use crate::access::Denial;
 use crate::existing_data::Refusal;
 use crate::existing_data::mounts::VolumeMount;
 use crate::volume_origin;
-use compact::{Collect, Sort};
 use control::volume_location::{host, new_copy, node_name};
 use model::{
     AnonymousMount, CopyOrigin, ForeignContainer, FoundData, GrantedName, NodeId, PathLocation, STACK_LABEL, Service,
@@ -180,7 +179,7 @@ impl<'a> Decision<'a> {
         }
         let home = self.pinned_node(service);
         let has_project = |node: &NodeId| self.findings.get(node).is_some_and(|found| !found.containers.is_empty());
-        allowed.sort_compact_by_key(|one| {
+        allowed.sort_by_key(|one| {
             (!one.found.has_data, Some(one.node) != home.as_ref(), !has_project(one.node), !is_of_compose(one.found))
         });
         let is_chosen = |one: &&Candidate<'_>| {
@@ -235,7 +234,7 @@ impl<'a> Decision<'a> {
                 excluded.into_iter().filter(|one| !claimed(one.node) && is_of_compose(one.found)).collect();
             record.copies.extend(self.unused_copies(&allowed[1..]).into_iter().chain(self.unused_copies(&excluded)));
         }
-        record.copies.push(VolumeCopy { services: compact::set([service.spec.name.clone()]), ..self.copy(chosen) });
+        record.copies.push(VolumeCopy { services: BTreeSet::from([service.spec.name.clone()]), ..self.copy(chosen) });
         if let Some(path) = kept_at(service, mount) {
             let stack = service.spec.labels.get(STACK_LABEL).cloned().unwrap_or_default();
             record.anonymous = Some(AnonymousMount { service: service.spec.name.clone(), stack, path });
@@ -297,7 +296,7 @@ impl<'a> Decision<'a> {
             allowed.partition(|(_, all)| all.volumes.get(&mount.name).is_some_and(is_prepared));
         let is_plain = service.local_mounts(1).any(|own| own.name == mount.name) && !mount.has_options;
         if is_plain && !prepared.is_empty() && !lacking.is_empty() && self.record(&mount.name).copies.is_empty() {
-            let lacking = lacking.into_iter().map(|(node, _)| node.clone()).collect_set();
+            let lacking = lacking.into_iter().map(|(node, _)| node.clone()).collect::<BTreeSet<_>>();
             service
                 .progress
                 .data

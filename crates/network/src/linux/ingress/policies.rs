@@ -8,7 +8,6 @@ use crate::balance::ChangeListener;
 use crate::ingress::{EntryRule, GATEWAY, RoutingPolicy, SWARMLITE_MARK_MASK, TO_CONTAINERS, TO_NODES, TO_NODES_MASK};
 use crate::linux::netlink::Netlink;
 use crate::linux::{MIN_WATCH_INTERVAL, WATCH_INTERVAL};
-use compact::Collect;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::RouteProtocol;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage, RuleUidRange};
@@ -48,7 +47,7 @@ async fn list(host: &Netlink) -> io::Result<Vec<KernelRule>> {
 
 /// Returns Swarmlite's rules.
 pub(super) async fn read(host: &Netlink) -> io::Result<BTreeSet<RoutingPolicy>> {
-    Ok(list(host).await?.iter().filter_map(|rule| rule.policy).collect_set())
+    Ok(list(host).await?.iter().filter_map(|rule| rule.policy).collect::<BTreeSet<_>>())
 }
 
 pub(super) async fn add(host: &Netlink, policy: RoutingPolicy) -> io::Result<()> {

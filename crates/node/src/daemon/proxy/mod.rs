@@ -15,7 +15,6 @@ use crate::daemon::data_path::spawn;
 use crate::daemon::error::DaemonError;
 use crate::storage::state::Layout;
 use agent::{NodeNetworks, ProxyError, RoutedService, Routing, TrafficInbox};
-use compact::Collect;
 use control::routing::WEB_PORTS;
 use futures::future::BoxFuture;
 use model::{Data, DependencyId, NetworkId, PackedEndpoint, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord};
@@ -168,8 +167,7 @@ fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> (Vec<Service
         ready.entry(&endpoint.service).or_default().push(endpoint);
     }
     let records = ingress.into_iter().flat_map(|ingress| desired.services_on(ingress));
-    let records: BTreeMap<&ServiceId, &Arc<ServiceRecord>> =
-        records.map(|record| (&record.service, record)).collect_map();
+    let records: BTreeMap<&ServiceId, &Arc<ServiceRecord>> = records.map(|record| (&record.service, record)).collect();
     let services = routed.iter().map(|service| {
         let tasks = ready.get(&service.id).into_iter().flatten().flat_map(|endpoint| {
             let is_here = endpoint.data_path() == desired.data_path;

@@ -4,7 +4,6 @@
 //! A rule for all ports counts only if its other conditions are understood, because every firewall has such rules for
 //! loopback traffic and established connections.
 
-use compact::Collect;
 use model::{FirewallKind, HostFirewall, Opening, Protocol};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -68,7 +67,7 @@ pub(super) fn from_iptables(
 /// Adds the swarm's `ports` that are open in `for_nodes`, the same firewall as other nodes see it. They may use another
 /// interface or address family than clients, so its other openings say nothing about the proxy's ports.
 pub(super) fn add_swarm_openings(firewall: &mut HostFirewall, for_nodes: &HostFirewall, ports: &[(Protocol, u16)]) {
-    let known: BTreeSet<Opening> = firewall.openings.iter().copied().collect_set();
+    let known: BTreeSet<Opening> = firewall.openings.iter().copied().collect();
     for opening in for_nodes.openings.iter().filter(|opening| !known.contains(*opening)) {
         for &(protocol, port) in ports.iter().filter(|(protocol, port)| opening.covers(*protocol, *port)) {
             firewall.openings.push(Opening { protocol: Some(protocol), ports: Some((port, port)), ..*opening });

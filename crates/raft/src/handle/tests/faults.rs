@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::log::SyncCallback;
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::ops::Range;
 
@@ -110,7 +111,7 @@ async fn start_with_logs(digests: [u64; 3], sync_time: Duration) -> (Vec<Raft>, 
     }
     let members: Vec<Raft> = group.0.lock().values().cloned().collect();
     let member = |id: u64| (id, Member { addr: format!("192.0.2.{id}:2377"), node_id: id.to_string() });
-    members[0].inner.initialize(compact::map([1, 2, 3].map(member))).await.unwrap();
+    members[0].inner.initialize(BTreeMap::from([1, 2, 3].map(member))).await.unwrap();
     sleep(LIMIT * 60).await;
     (members, logs)
 }

@@ -5,7 +5,7 @@ use super::{MAX_WHY_CHARS, ProgressLines, truncate, without_numbers};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::terminal;
-use compact::Collect;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -39,7 +39,7 @@ impl LiveLines {
         ctx: &Context,
         lines: impl Iterator<Item = (&'a str, &'a str)>,
     ) -> Result<bool, CliError> {
-        let (lines, mut is_changed) = (lines.collect_map(), false);
+        let (lines, mut is_changed) = (lines.collect::<BTreeMap<_, _>>(), false);
         // Lines that scroll or wrap cannot be redrawn.
         self.size = self.size.filter(|[rows, _]| lines.len() < *rows);
         // A rollback concerns other services than its deployment did.

@@ -2,7 +2,6 @@
 
 use super::{MAX_ERROR_CHARS, ProgressLines, truncate};
 use crate::format::short_id;
-use compact::Collect;
 use docker_api::{Node, Service, Task};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,10 +71,12 @@ pub(super) fn finished_tasks<'a>(service: &Service, tasks: &'a [Task], nodes: &[
     let takes_tasks =
         |id: &str| nodes.iter().any(|n| n.id == id && n.status.state == "ready" && n.spec.availability == "active");
     let counts = |t: &Task| is_numbered || is_job || t.status.state != "shutdown" && takes_tasks(&t.node_id);
-    let vacated_nodes = last.values().filter(|t| !is_desired(t) && !counts(t)).map(|t| node_key(t)).collect_set();
+    let vacated_nodes =
+        last.values().filter(|t| !is_desired(t) && !counts(t)).map(|t| node_key(t)).collect::<BTreeSet<_>>();
     last.retain(|_, t| !is_desired(t) && is_terminal(&t.status.state) && counts(t));
     let failed = last.values().find(|t| t.status.state != COMPLETE).copied();
-    let succeeded = last.into_iter().filter(|(_, t)| t.status.state == COMPLETE).map(|(key, _)| key).collect_set();
+    let succeeded =
+        last.into_iter().filter(|(_, t)| t.status.state == COMPLETE).map(|(key, _)| key).collect::<BTreeSet<_>>();
     FinishedTasks { succeeded, vacated_nodes, failed }
 }
 
@@ -91,7 +92,7 @@ impl ProgressTracker {
         rolling_back: bool,
     ) -> bool {
         let succeeded = &finished_tasks.succeeded;
-        let active = nodes.iter().filter(|n| n.status.state != "down").map(|n| n.id.as_str()).collect_set();
+        let active = nodes.iter().filter(|n| n.status.state != "down").map(|n| n.id.as_str()).collect::<BTreeSet<_>>();
         let known = tasks.iter().filter(|t| rank(&t.desired_state) > 0 && rank(&t.status.state) > 0);
         let mode = &service.spec.mode;
         let iteration = current_iteration(service);
@@ -212,7 +213,7 @@ impl ProgressTracker {
                 return false;
             }
             self.started = true;
-            self.nodes = poll.tasks.iter().map(|t| node_key(t)).collect_set();
+            self.nodes = poll.tasks.iter().map(|t| node_key(t)).collect();
             show_job_overall(lines, 0, self.nodes.len() as u64);
         }
         let total = self.nodes.len() as u64;

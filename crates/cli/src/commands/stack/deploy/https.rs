@@ -4,7 +4,6 @@ use crate::commands::stack::status::{self, host_of};
 use crate::commands::swarm::update_query;
 use crate::context::Context;
 use crate::error::CliError;
-use compact::Collect;
 use docker_api::Swarm;
 use futures::future::join_all;
 use seams::Net;
@@ -20,7 +19,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 fn public_hosts<'a>(urls: impl Iterator<Item = &'a String>) -> BTreeSet<&'a str> {
     let is_public =
         |host: &&str| !routes::is_private_host(host) && host.parse::<IpAddr>().is_err() && !host.contains('*');
-    urls.map(|url| host_of(url)).filter(is_public).collect_set()
+    urls.map(|url| host_of(url)).filter(is_public).collect()
 }
 
 /// Offers Let's Encrypt for the stack's public host names, unless the swarm's setting exists. A yes or a no stores

@@ -6,7 +6,6 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
 use clap::Args;
-use compact::Collect;
 use deploy::project::{ConvertedProject, Project};
 use deploy::{Context as _, CopyFlags, Options, ResolveImage, StackSession, selection};
 use docker_api::{GoDuration, Mount, RunRequest};
@@ -101,7 +100,7 @@ pub(crate) async fn prepare_command(
     let session = StackSession::open(ctx, name).await?;
     let ConvertedProject { mut stack, directory, defaults, variables } = read_stack(&session, project, name).await?;
     let named = selection::full_names(name, &stack, &[service.to_owned()])?;
-    let deployed = session.lookup().services(name).await?.into_iter().map(|own| own.spec.name).collect_set();
+    let deployed = session.lookup().services(name).await?.into_iter().map(|own| own.spec.name).collect::<BTreeSet<_>>();
     let options = Options {
         plan: command.is_plan,
         sends_logins: None,
@@ -142,7 +141,8 @@ pub(crate) async fn prepare_command(
         container.mounts.extend(command.mounts.iter().cloned());
     }
     let (session, mut request) = (StackSession::open(ctx, name).await?, RunRequest::default());
-    let options = Options { unselected: &deployed | &invocation.services.iter().cloned().collect_set(), ..options };
+    let options =
+        Options { unselected: &deployed | &invocation.services.iter().cloned().collect::<BTreeSet<_>>(), ..options };
     deploy::prepare_command(&session, stack, options, &UserImages::new(ctx, !command.build), &mut request).await?;
     Ok(request)
 }
@@ -150,7 +150,7 @@ pub(crate) async fn prepare_command(
 impl UpFlags {
     /// Reduces the stack to the selected services, and returns the options that say so.
     pub(super) fn select(&self, name: &str, stack: &mut Stack, mut options: Options) -> Result<Options, CliError> {
-        let mut named = stack.services.iter().map(|service| service.spec.name.clone()).collect_set();
+        let mut named = stack.services.iter().map(|service| service.spec.name.clone()).collect::<BTreeSet<_>>();
         if !self.services.is_empty() {
             named = selection::full_names(name, stack, &self.services)?;
             let needed = if self.no_deps { BTreeSet::new() } else { selection::dependencies(stack, &named) };

@@ -1,7 +1,6 @@
 //! The Git repository of a project. Paths are relative to its root.
 
 use crate::commands::stack::git;
-use compact::Collect;
 use model::FileVersions;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -38,7 +37,7 @@ impl Repository {
     pub(super) async fn open(directory: &Path) -> Option<Repository> {
         let root = path_of(git::output(directory, &["rev-parse", "--show-toplevel"]).await?.strip_suffix(b"\n")?);
         let listed = git::output(&root, &["ls-files", "-z", "--recurse-submodules"]).await?;
-        let tracked = fields(&listed).map(path_of).collect_set();
+        let tracked = fields(&listed).map(path_of).collect::<BTreeSet<_>>();
         let sample = tracked.iter().take(SAMPLED_FILES).filter_map(|path| root.join(path).symlink_metadata().ok());
         let is_hidden = |found: fs::Metadata| found.mode() & 0o004 == 0;
         // These directories keep the umask of the clone, even if a pull or an editor has used another one since.

@@ -11,7 +11,6 @@ use crate::docker::volumes::threads::{blocking, sync_failure, transfer};
 use crate::docker::volumes::{Target, directories, host_dir};
 use crate::volumes::{capture_is_gone, no_such_volume};
 use crate::{VolumeSize, VolumeWork, Volumes as _};
-use compact::Collect;
 use model::{Capture, CapturedVolume, StandbyId, VolumeFailure, VolumeName};
 use parking_lot::Mutex;
 use seams::BoxStream;
@@ -235,7 +234,7 @@ impl LocalCopy {
         for writer in writers.iter().filter(|_| sources.iter().any(|source| source.has_single_file)) {
             companions.extend(engine.find_companions(&writer.id).await?);
         }
-        let companions = companions.into_iter().map(|found| (found.volume.clone(), found)).collect_map();
+        let companions = companions.into_iter().map(|found| (found.volume.clone(), found)).collect::<BTreeMap<_, _>>();
         let (mut digests, mut archives) = (Vec::new(), Vec::new());
         let mut last_pass = async || {
             for (position, source) in sources.iter().enumerate() {

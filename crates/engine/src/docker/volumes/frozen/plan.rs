@@ -2,7 +2,6 @@
 
 use crate::volumes::FreeSpace;
 use crate::{DiskSpace, VolumeSize};
-use compact::Sort;
 use model::VolumeUsage;
 use std::time::Duration;
 
@@ -61,9 +60,7 @@ pub(super) fn copy_bytes(size: VolumeSize) -> u64 {
 /// are in use, and among those the small ones.
 pub(super) fn choose(volumes: &[Facts], mut room: VolumeSize) -> Vec<Option<Way>> {
     let mut order: Vec<usize> = (0..volumes.len()).collect();
-    order.sort_compact_by_key(|index| {
-        (!volumes[*index].is_single_file, volumes[*index].is_idle, volumes[*index].size.bytes)
-    });
+    order.sort_by_key(|index| (!volumes[*index].is_single_file, volumes[*index].is_idle, volumes[*index].size.bytes));
     let mut ways = vec![None; volumes.len()];
     for index in order {
         let Facts { size, is_idle, is_single_file, can_copy, can_watch, may_be_live } = volumes[index];
