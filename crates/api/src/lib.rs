@@ -77,7 +77,10 @@ pub struct ServerVersion {
 /// The API of one node. Cloning is cheap. The handle that a handler receives also holds the request's client, whose
 /// rights restrict what the handle reads and changes.
 #[derive(Clone)]
-pub struct Api(Arc<Inner>, Arc<state::client::Client>);
+pub struct Api {
+    shared: Arc<Inner>,
+    client: Arc<state::client::Client>,
+}
 
 struct Inner {
     deps: ApiDeps,
@@ -112,7 +115,7 @@ impl Api {
     /// Returns an API for another listener. Its clients have their own limits, and share the events and the audit queue.
     #[must_use]
     pub fn for_another_listener(&self) -> Api {
-        Api::assemble(self.0.deps.clone(), self.0.event_history.clone(), self.0.audit_queue.clone())
+        Api::assemble(self.shared.deps.clone(), self.shared.event_history.clone(), self.shared.audit_queue.clone())
     }
 
     fn assemble(
@@ -135,31 +138,31 @@ impl Api {
             dry_run: None,
             event_history,
         };
-        Api(Arc::new(inner), Arc::new(state::client::Client::nobody()))
+        Api { shared: Arc::new(inner), client: Arc::new(state::client::Client::nobody()) }
     }
 
     /// Returns a copy of this API that records its changes in `dry_run` instead of applying them.
     fn with_dry_run(&self, dry_run: Arc<extensions::dry_run::ChangeRecorder>) -> Api {
         let inner = Inner {
-            deps: self.0.deps.clone(),
+            deps: self.shared.deps.clone(),
             json_cache: state::json_cache::JsonCache::default(),
-            long_lists: self.0.long_lists.clone(),
+            long_lists: self.shared.long_lists.clone(),
             engine_info: engine_proxy::engine_info::EngineInfoCache::default(),
-            latest_ping: self.0.latest_ping.clone(),
-            exec_sessions: self.0.exec_sessions.clone(),
-            connections: self.0.connections.clone(),
-            streams: self.0.streams.clone(),
-            computations: self.0.computations.clone(),
-            network_checks: self.0.network_checks.clone(),
+            latest_ping: self.shared.latest_ping.clone(),
+            exec_sessions: self.shared.exec_sessions.clone(),
+            connections: self.shared.connections.clone(),
+            streams: self.shared.streams.clone(),
+            computations: self.shared.computations.clone(),
+            network_checks: self.shared.network_checks.clone(),
             dry_run: Some(dry_run),
-            event_history: self.0.event_history.clone(),
-            audit_queue: self.0.audit_queue.clone(),
+            event_history: self.shared.event_history.clone(),
+            audit_queue: self.shared.audit_queue.clone(),
         };
-        Api(Arc::new(inner), self.1.clone())
+        Api { shared: Arc::new(inner), client: self.client.clone() }
     }
 
     fn deps(&self) -> &ApiDeps {
-        &self.0.deps
+        &self.shared.deps
     }
 
     fn now(&self) -> model::Timestamp {

@@ -58,7 +58,7 @@ impl Api {
         if let Some(found) = self.known_networks().into_iter().find(|n| n.id.as_str() == target) {
             return Ok(Some(found));
         }
-        let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
+        let engine_networks = self.engine_networks().await?;
         if engine_networks.iter().any(|n| n.name == target && !n.labels.contains_key(SWARM_NETWORK_LABEL)) {
             return Ok(None);
         }
@@ -131,7 +131,7 @@ impl Api {
         let own = self.deps().swarm.local().node_id.and_then(|own| store.local().node(&own).cloned());
         let has_networks =
             own.and_then(|own| own.description.clone()).is_some_and(|description| description.no_networks.is_none());
-        if has_networks && self.0.dry_run.is_none() {
+        if has_networks && self.shared.dry_run.is_none() {
             let appeared = async {
                 while let Ok(None) = self.unless_engine_hangs(self.backing_network_id(id)).await {
                     tokio::time::sleep(POLL_INTERVAL).await;

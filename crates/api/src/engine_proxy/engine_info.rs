@@ -75,16 +75,16 @@ impl Api {
     /// Returns the cached engine information, or `None` if the engine has no API or does not respond.
     pub(crate) async fn engine_info(&self) -> Option<EngineApiInfo> {
         self.deps().engine_api.as_ref()?;
-        let Some((info, refresh)) = self.0.engine_info.get() else {
+        let Some((info, refresh)) = self.shared.engine_info.get() else {
             let info = tokio::time::timeout(FIRST_QUERY_TIMEOUT, self.query_engine()).await.ok().flatten();
-            self.0.engine_info.put(info.clone());
+            self.shared.engine_info.put(info.clone());
             return info;
         };
         if refresh {
             let api = self.clone();
             self.deps().tasks.spawn("refresh engine info", async move {
                 let info = tokio::time::timeout(QUERY_TIMEOUT, api.query_engine()).await.ok().flatten();
-                api.0.engine_info.put(info);
+                api.shared.engine_info.put(info);
             });
         }
         info
@@ -101,7 +101,7 @@ impl Api {
             return Some(info);
         }
         let info = tokio::time::timeout(QUERY_TIMEOUT, self.query_engine()).await.ok().flatten();
-        self.0.engine_info.put(info.clone());
+        self.shared.engine_info.put(info.clone());
         info
     }
 

@@ -110,7 +110,7 @@ pub(crate) async fn start(api: &Api, mut request: Request, id: &str) -> Result<R
         ExecResponse::Started(tunnel) => tunnel,
         _ => return Err(unexpected_response()),
     };
-    api.0.exec_sessions.record(&id.to_string(), None);
+    api.shared.exec_sessions.record(&id.to_string(), None);
     let Some(tunnel) = tunnel else { return Ok(empty()) };
     let relay = tunnel::Relay::new(api, &mut request, Some(id.to_string()), sent.tty);
     let mut reply = match upgrade {
@@ -128,7 +128,7 @@ pub(crate) async fn start(api: &Api, mut request: Request, id: &str) -> Result<R
 
 /// `GET /exec/{id}/json`
 pub(crate) async fn inspect_exec(api: &Api, request: Request, id: &str) -> Result<Reply, Failure> {
-    api.0.exec_sessions.check(id, inspect_exec_anywhere(api, request, id).await?).await
+    api.shared.exec_sessions.check(id, inspect_exec_anywhere(api, request, id).await?).await
 }
 
 async fn inspect_exec_anywhere(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {

@@ -78,7 +78,7 @@ impl Api {
     /// Completes when the engine hangs, and immediately if that is already known.
     async fn engine_hang(&self) -> Failure {
         loop {
-            if !self.0.latest_ping.is_overdue() {
+            if !self.shared.latest_ping.is_overdue() {
                 sleep(PING_INTERVAL).await;
             }
             if let Err(failure) = self.check_engine().await {
@@ -89,7 +89,7 @@ impl Api {
 
     /// Returns the ping that awaits an answer. Sends one if there is none.
     fn pending_ping(&self) -> Ping {
-        let mut latest = self.0.latest_ping.0.lock();
+        let mut latest = self.shared.latest_ping.0.lock();
         if let Some(pending) = latest.as_ref().filter(|ping| !ping.ended.is_cancelled()) {
             return pending.clone();
         }

@@ -73,7 +73,7 @@ pub(crate) async fn create(api: &Api, mut request: Request, target: Option<&str>
         }
     }
     let warnings = Some(notes);
-    if let Some(dry_run) = &api.0.dry_run {
+    if let Some(dry_run) = &api.shared.dry_run {
         dry_run.warn(warnings.clone().unwrap_or_default());
     }
     Ok(json_with(StatusCode::CREATED, &ServiceCreateResponse { id: id.to_string(), warnings }))

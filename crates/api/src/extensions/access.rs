@@ -31,7 +31,7 @@ pub(crate) fn whoami(api: &Api) -> Reply {
 pub(super) fn own_grant(api: &Api) -> AccessGrant {
     let user = &api.caller().name;
     let with_role = |role: &str| AccessGrant { user: user.clone(), role: role.to_owned(), ..AccessGrant::default() };
-    match &api.1.rights {
+    match &api.client.rights {
         Rights::Limited(grant) => convert::access::grant(user, grant),
         Rights::Admin => with_role(AccessRole::Admin.as_str()),
         Rights::Viewer => with_role("viewer"),

@@ -28,7 +28,7 @@ const TRAFFIC_PAUSE: Duration = Duration::from_secs(1);
 /// `POST /swarmlite/doctor`
 pub(crate) async fn examine(api: &Api) -> Result<Reply, Failure> {
     let store = api.store()?;
-    let permit = timeout(QUEUE_TIMEOUT, api.0.network_checks.clone().acquire_owned()).await;
+    let permit = timeout(QUEUE_TIMEOUT, api.shared.network_checks.clone().acquire_owned()).await;
     let busy = || Failure::new(503, "another check is still running: wait a few seconds and try again");
     let _permit = permit.ok().and_then(Result::ok).ok_or_else(busy)?;
     let (snapshot, is_leaderless) = match api.current_fail_fast().await {

@@ -33,7 +33,7 @@ pub(crate) async fn check(api: &Api, mut request: Request) -> Result<Reply, Fail
     let selected = sent.nodes.iter().map(|target| Ok(lookup::node(&state, target)?.id.clone()));
     let selected: BTreeSet<NodeId> = selected.collect::<Result<_, Failure>>()?;
     let _permit = api
-        .0
+        .shared
         .network_checks
         .clone()
         .try_acquire_owned()
@@ -52,7 +52,8 @@ pub(crate) async fn check(api: &Api, mut request: Request) -> Result<Reply, Fail
 pub(super) async fn complete_trace(api: &Api, state: &Snapshot, mut trace: ConnectionTrace) -> ConnectionTrace {
     if api.is_admin()
         && let Some(plan) = trace.plan_probes(state, &api.deps().env.rand.id25())
-        && let Ok(Ok(_permit)) = tokio::time::timeout(QUEUE_TIMEOUT, api.0.network_checks.clone().acquire_owned()).await
+        && let Ok(Ok(_permit)) =
+            tokio::time::timeout(QUEUE_TIMEOUT, api.shared.network_checks.clone().acquire_owned()).await
     {
         let responses = probe_all(api, &plan).await;
         trace.apply_probes(state, &plan, &responses);

@@ -68,7 +68,7 @@ async fn with_load<T: Send + 'static>(
 ) -> Result<T, Failure> {
     let shared = api.deps().swarm.load().ok_or_else(|| Failure::new(503, NotManager::NotReady))?;
     let now = api.now();
-    run_bounded(api.0.long_lists.clone(), move || shared.read(|load| read(load, now))).await
+    run_bounded(api.shared.long_lists.clone(), move || shared.read(|load| read(load, now))).await
 }
 
 fn history_of(

@@ -79,9 +79,9 @@ pub(crate) async fn stream(api: &Api, request: &Request) -> Result<Reply, Failur
     // Subscribe before responding, so that the client sees every event that occurs after the response headers.
     let store = api.deps().swarm.store().ok();
     if store.is_some() {
-        api.0.event_history.wait_until_recording().await;
+        api.shared.event_history.wait_until_recording().await;
     }
-    let swarm = api.0.event_history.reader(store.map(|s| s.local().index()), since, api.grant().cloned());
+    let swarm = api.shared.event_history.reader(store.map(|s| s.local().index()), since, api.grant().cloned());
     let subscription = EventSubscription { filters, swarm, engine, since, until, now };
     let (lines, body) = mpsc::channel(BACKLOG);
     let (reply, completion) = crate::transport::reply::confirmed(body);

@@ -66,7 +66,7 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
         Ok(node::update(state, node, update, group_of(api, node).as_ref(), now)?)
     })
     .await?;
-    if let Some((node, name)) = awaited.filter(|_| api.0.dry_run.is_none()) {
+    if let Some((node, name)) = awaited.filter(|_| api.shared.dry_run.is_none()) {
         let change = if spec.role == Role::Manager { "promotion" } else { "demotion" };
         let failure = |reason| Failure::new(503, format_args!("the {change} of node {name} is not complete: {reason}"));
         api.deps().swarm.wait_for_role(&node, spec.role).await.map_err(failure)?;
@@ -87,7 +87,7 @@ pub(crate) async fn remove(api: &Api, request: &Request, id: &str) -> Result<Rep
         data = control::node_data::of_node(state, &node.id);
         let group = group_of(api, node);
         // A plan demotes nothing, so it shows the removal that would follow.
-        if api.0.dry_run.is_some() && node::demotion_for_removal(state, node, group.as_ref(), now)?.is_some() {
+        if api.shared.dry_run.is_some() && node::demotion_for_removal(state, node, group.as_ref(), now)?.is_some() {
             let worker =
                 Node { spec: model::NodeSpec { role: Role::Worker, ..node.spec.clone() }, ..Node::clone(node) };
             return Ok(node::remove(state, &worker, force, None, now)?);
@@ -95,7 +95,7 @@ pub(crate) async fn remove(api: &Api, request: &Request, id: &str) -> Result<Rep
         Ok(node::remove(state, node, force, group.as_ref(), now)?)
     });
     let outcome = removal.await;
-    match (outcome, &api.0.dry_run) {
+    match (outcome, &api.shared.dry_run) {
         (Err(failure), _) => Err(node_data::refusal(failure, data)),
         (Ok(()), None) => Ok(node_data::removed(data)),
         (Ok(()), Some(dry_run)) => {
@@ -110,7 +110,7 @@ async fn demote_if_down(api: &Api, id: &str) -> Result<(), Failure> {
     let state = api.store()?.local();
     let Some(down) = lookup::node(&state, id).ok().filter(|node| node::is_dead_manager(node)) else { return Ok(()) };
     check_demotion(api, id).await?;
-    if api.0.dry_run.is_some() {
+    if api.shared.dry_run.is_some() {
         return Ok(());
     }
     api.change(|state, now| {

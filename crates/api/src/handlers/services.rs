@@ -28,11 +28,11 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     let knows_status = request.path.version.is_none_or(|v| v >= STATUS_SINCE);
     let status = knows_status && request.query.parsed_bool("status")?.unwrap_or(false);
     if filters.is_empty() && !status {
-        return Ok(json_bytes(StatusCode::OK, api.0.json_cache.all_services(&snapshot)));
+        return Ok(json_bytes(StatusCode::OK, api.shared.json_cache.all_services(&snapshot)));
     }
     let found = snapshot.services().filter(|s| matches(s, &filters));
     let rendered = found.map(|s| {
-        let plain = api.0.json_cache.service(&snapshot, s);
+        let plain = api.shared.json_cache.service(&snapshot, s);
         if status { json_cache::with_field(&plain, "ServiceStatus", &task_counts(&snapshot, s)) } else { plain }
     });
     Ok(json_bytes(StatusCode::OK, json_cache::list(rendered)))
@@ -85,7 +85,7 @@ pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Re
     let inserts_defaults = request.query.parsed_bool("insertDefaults")?.unwrap_or(false);
     let knows_networks = request.path.version.is_none_or(|v| v >= TASK_NETWORKS_SINCE);
     if !inserts_defaults && knows_networks {
-        return Ok(json_bytes(StatusCode::OK, api.0.json_cache.service(&snapshot, found)));
+        return Ok(json_bytes(StatusCode::OK, api.shared.json_cache.service(&snapshot, found)));
     }
     let mut service = convert::service(found);
     if inserts_defaults {

@@ -42,12 +42,12 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     let nodes = nodes.collect::<Result<BTreeSet<_>, _>>()?;
     let task_filter = TaskFilter { filters, services, nodes };
     let is_long = candidates(&snapshot, &task_filter).nth(LONG_LIST_THRESHOLD).is_some();
-    let (api, permits) = (api.clone(), Arc::clone(&api.0.long_lists));
+    let (api, permits) = (api.clone(), Arc::clone(&api.shared.long_lists));
     let list = move || {
         let mut desired_states = convert::DesiredStates::new(&snapshot);
         let all = candidates(&snapshot, &task_filter).map(|t| (t, desired_states.of(t)));
         let found = all.filter(|(t, desired)| task_filter.matches(&snapshot, t, *desired));
-        let rendered = found.map(|(t, desired)| api.0.json_cache.task(&snapshot, t, desired));
+        let rendered = found.map(|(t, desired)| api.shared.json_cache.task(&snapshot, t, desired));
         json_bytes(StatusCode::OK, json_cache::list(rendered))
     };
     if is_long { run_bounded(permits, list).await } else { Ok(list()) }
@@ -69,7 +69,7 @@ pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Re
     let snapshot = api.read(request).await?;
     let found = lookup::task(&snapshot, id)?;
     let desired = convert::DesiredStates::new(&snapshot).of(found);
-    Ok(json_bytes(StatusCode::OK, api.0.json_cache.task(&snapshot, found, desired)))
+    Ok(json_bytes(StatusCode::OK, api.shared.json_cache.task(&snapshot, found, desired)))
 }
 
 // === impl TaskFilter ===

@@ -58,7 +58,7 @@ impl Api {
     /// progress is completed first.
     pub fn serve_connection(&self, stream: BoxStream) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if let Ok(permit) = self.0.connections.clone().acquire_owned().await {
+            if let Ok(permit) = self.shared.connections.clone().acquire_owned().await {
                 self.run_local(stream, None).await;
                 drop(permit);
             }
@@ -73,7 +73,7 @@ impl Api {
     }
 
     async fn run_local(&self, stream: BoxStream, user: Option<String>) {
-        let connections = self.0.connections.clone();
+        let connections = self.shared.connections.clone();
         let crowded = move || connections.available_permits() <= CONNECTIONS_MAX / 4;
         let caller = Caller { name: user.unwrap_or_default(), ..Caller::local() };
         self.run_connection(stream, caller, crowded).await;
@@ -86,7 +86,7 @@ impl Api {
             // Excess connections wait in the kernel's accept queue.
             loop {
                 let accept = async || {
-                    let permit = self.0.connections.clone().acquire_owned().await.map_err(io::Error::other)?;
+                    let permit = self.shared.connections.clone().acquire_owned().await.map_err(io::Error::other)?;
                     Ok::<_, io::Error>((listener.accept_with_user().await?, permit))
                 };
                 let ((stream, user), permit) = tokio::select! {
@@ -162,7 +162,7 @@ impl Api {
 
     /// Acquires a stream permit, which is released on drop.
     pub(crate) fn acquire_stream_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
-        self.0.streams.clone().try_acquire_owned().map_err(|_| {
+        self.shared.streams.clone().try_acquire_owned().map_err(|_| {
             let text = format_args!(
                 "too many event streams, followed logs and terminals are open on this node (at most {STREAMS_MAX}); close some and try again"
             );

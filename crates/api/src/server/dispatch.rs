@@ -47,14 +47,14 @@ async fn route_request(api: &Api, connection: &ConnectionContext, parts: Parts, 
     let (name, query) = (route.path_param(&path), Query::parse(parts.uri.query()));
     let is_dry_run = query.is_on("plan");
     {
-        let mut audit = api.1.audit.lock();
+        let mut audit = api.client.audit.lock();
         (audit.action, audit.subject.object) = (route.action(&query), name.clone());
         if route.path.starts_with("/swarmlite/stacks/") || route.path.starts_with("/swarmlite/stack-copies/") {
             audit.subject.stack.clone_from(&name);
         }
     }
     let serve = async {
-        access::authorize(api.caller(), &api.1.rights, route, &path, is_dry_run)?;
+        access::authorize(api.caller(), &api.client.rights, route, &path, is_dry_run)?;
         // Log write requests from remote clients (`expires_at` is `None` on the local socket). Also log connection
         // upgrades: an upgraded connection can make changes even if the method is `GET`. Forwarded connections, the
         // only streams of the swarm that use `POST`, are too many to log.
@@ -93,12 +93,12 @@ async fn route_request(api: &Api, connection: &ConnectionContext, parts: Parts, 
 
 /// Adds a finished request to the audit log, unless its transaction or an earlier call has done that.
 fn record_outcome(api: &Api, route: &ApiRoute, is_dry_run: bool, result: &Result<Reply, Failure>) {
-    let was_finished = std::mem::replace(&mut api.1.audit.lock().is_finished, true);
+    let was_finished = std::mem::replace(&mut api.client.audit.lock().is_finished, true);
     if was_finished {
         return;
     }
     let status = result.as_ref().map_or_else(|failure| failure.status, |reply| reply.status().as_u16());
-    let is_committed = api.1.audit.lock().is_committed;
+    let is_committed = api.client.audit.lock().is_committed;
     match result {
         Err(failure) if status == 403 => api.record_request(status, Some(&failure.message)),
         _ if route.audited && !(is_dry_run && route.plannable) && (status >= 400 || !is_committed) => {

@@ -113,7 +113,7 @@ impl Api {
         build: &mut Build<'_, '_>,
     ) -> Result<Vec<String>, Failure> {
         let search = &mut LastSearch::default();
-        if let Some(dry_run) = &self.0.dry_run {
+        if let Some(dry_run) = &self.shared.dry_run {
             let (state, now) = (dry_run.state(), self.now());
             let built = build(state.clone(), now).await;
             return match self.authorize(built, &state, AccessRole::Plan) {
@@ -165,7 +165,7 @@ impl Api {
         let (by, by_user) = self.author(self.own_hostname());
         let outcome =
             if tx.is_empty() { Ok(()) } else { store.propose(Transaction { by, by_user, ..tx }).await.map(drop) };
-        let mut audit = self.1.audit.lock();
+        let mut audit = self.client.audit.lock();
         audit.is_committed |= outcome.is_ok();
         audit.is_unknown = matches!(outcome, Err(ProposeError::Unknown { .. }));
         outcome

@@ -33,15 +33,16 @@ impl Api {
     /// Returns a copy of this API that serves one request of `caller`.
     pub(crate) fn on_behalf_of(&self, caller: &Caller) -> Api {
         let rights = Rights::local(&*self.deps().swarm, caller);
-        Api(self.0.clone(), Arc::new(Client { caller: caller.clone(), rights, audit: Mutex::default() }))
+        let client = Client { caller: caller.clone(), rights, audit: Mutex::default() };
+        Api { shared: self.shared.clone(), client: Arc::new(client) }
     }
 
     pub(crate) fn caller(&self) -> &Caller {
-        &self.1.caller
+        &self.client.caller
     }
 
     pub(crate) fn is_admin(&self) -> bool {
-        self.1.rights == Rights::Admin
+        self.client.rights == Rights::Admin
     }
 
     pub(crate) fn may_read_logs(&self) -> bool {
@@ -50,7 +51,7 @@ impl Api {
 
     /// Returns the client's grant if it limits the client to some stacks.
     pub(crate) fn grant(&self) -> Option<&Arc<Grant>> {
-        if let Rights::Limited(grant) = &self.1.rights { Some(grant) } else { None }
+        if let Rights::Limited(grant) = &self.client.rights { Some(grant) } else { None }
     }
 
     /// Returns the error for a denial.
@@ -61,14 +62,14 @@ impl Api {
     /// Returns the part of `state` that the client sees.
     pub(crate) async fn view(&self, state: Snapshot, purpose: Purpose) -> Result<Snapshot, Failure> {
         // The request was authorized against this manager's own state, which may have been behind.
-        if !Rights::of(&state, self.caller()).includes(&self.1.rights) {
+        if !Rights::of(&state, self.caller()).includes(&self.client.rights) {
             let reason = "the user's access was reduced; run `swarmlite access whoami` to see what remains";
             return Err(Failure::new(403, format_args!("permission denied: {reason}")));
         }
         let Some(grant) = self.grant().cloned() else { return Ok(state) };
         let is_large = state.tasks().len() > LONG_LIST_THRESHOLD;
         let view = move || Scope::new(&state, &grant).view(purpose);
-        if is_large { run_bounded(self.0.long_lists.clone(), view).await } else { Ok(view()) }
+        if is_large { run_bounded(self.shared.long_lists.clone(), view).await } else { Ok(view()) }
     }
 
     /// Returns the mask for the client, if its role does not include the values of variables.
@@ -80,7 +81,7 @@ impl Api {
     pub(crate) async fn readable_view(&self, state: Snapshot, purpose: Purpose) -> Result<Snapshot, Failure> {
         let view = self.view(state, purpose).await?;
         match self.mask(&view).filter(|_| purpose == Purpose::Listing) {
-            Some(mask) => run_bounded(self.0.long_lists.clone(), move || mask.apply(&view)).await,
+            Some(mask) => run_bounded(self.shared.long_lists.clone(), move || mask.apply(&view)).await,
             None => Ok(view),
         }
     }
@@ -93,12 +94,12 @@ impl Api {
 
     /// Names the request in the audit log, if its body says more than its route.
     pub(crate) fn set_audit_action(&self, action: &str) {
-        action.clone_into(&mut self.1.audit.lock().action);
+        action.clone_into(&mut self.client.audit.lock().action);
     }
 
     /// Names the object of the request in the audit log.
     pub(crate) fn set_audit_subject(&self, subject: Subject) {
-        self.1.audit.lock().subject = subject;
+        self.client.audit.lock().subject = subject;
     }
 
     /// Names the object that the body of the request describes, in case the request is rejected.
@@ -111,7 +112,7 @@ impl Api {
 
     /// Returns the audit entries that a transaction of this request carries.
     pub(crate) fn audit_entries(&self, state: &Snapshot, tx: &Transaction) -> Vec<PackedAuditEntry> {
-        let action = self.1.audit.lock().action.clone();
+        let action = self.client.audit.lock().action.clone();
         self.audit_entries_as(&action, state, tx)
     }
 
@@ -122,7 +123,7 @@ impl Api {
         }
         let (node, mut subjects) = (self.own_hostname().unwrap_or_default(), features::audit::subjects(state, tx));
         if subjects.is_empty() {
-            subjects.push(self.1.audit.lock().subject.clone());
+            subjects.push(self.client.audit.lock().subject.clone());
         }
         subjects
             .into_iter()
@@ -132,14 +133,14 @@ impl Api {
 
     /// Adds a request that a client repeats often to the audit log as a command, unless it was recorded recently.
     pub(crate) fn record_repeated_request(&self) {
-        self.0.audit_queue.push_unless_repeated(self.command_entry());
+        self.shared.audit_queue.push_unless_repeated(self.command_entry());
     }
 
     /// Adds a request whose client has disconnected to the audit log as a command, unless its transaction has an entry.
     pub(crate) fn record_canceled_request(&self) {
-        let is_committed = self.1.audit.lock().is_committed;
+        let is_committed = self.client.audit.lock().is_committed;
         if !is_committed {
-            self.0.audit_queue.push(AuditEntry { status: AuditEntry::UNKNOWN, ..self.command_entry() });
+            self.shared.audit_queue.push(AuditEntry { status: AuditEntry::UNKNOWN, ..self.command_entry() });
         }
     }
 
@@ -150,15 +151,15 @@ impl Api {
         if status >= 400 {
             let reason = denial.map(|text| text.trim_start_matches("permission denied: ").to_owned());
             let detail = reason.unwrap_or_else(|| format!("status {status}"));
-            let status = if self.1.audit.lock().is_unknown { AuditEntry::UNKNOWN } else { status };
+            let status = if self.client.audit.lock().is_unknown { AuditEntry::UNKNOWN } else { status };
             entry = AuditEntry { section: AuditSection::Rejections, status, detail, ..entry };
         }
-        self.0.audit_queue.push(entry);
+        self.shared.audit_queue.push(entry);
     }
 
     /// Returns the entry that records the request as a command.
     fn command_entry(&self) -> AuditEntry {
-        let (request, node) = (self.1.audit.lock(), self.own_hostname().unwrap_or_default());
+        let (request, node) = (self.client.audit.lock(), self.own_hostname().unwrap_or_default());
         let entry = audit::entry(self.caller(), node, &request.action, request.subject.clone(), self.now());
         AuditEntry { section: AuditSection::Commands, ..entry }
     }

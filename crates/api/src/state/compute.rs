@@ -21,7 +21,7 @@ impl Api {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        run_bounded(self.0.computations.clone(), work).await
+        run_bounded(self.shared.computations.clone(), work).await
     }
 }
 

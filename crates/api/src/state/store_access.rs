@@ -60,7 +60,7 @@ impl Api {
     /// Returns the store and the whole current state for a request that makes a change.
     pub(crate) async fn read_for_write(&self) -> Result<(Arc<dyn StoreClient>, Snapshot), Failure> {
         let store = self.store()?;
-        self.0.event_history.wait_until_recording().await;
+        self.shared.event_history.wait_until_recording().await;
         let snapshot = store.current().await.map_err(read_failure)?;
         Ok((store, snapshot))
     }

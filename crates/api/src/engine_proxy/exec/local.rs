@@ -31,7 +31,7 @@ pub(super) async fn start(api: &Api, mut request: Request, id: &str) -> Result<R
     request.body = full(body);
     let (reply, upgrades) = api.forward_to_engine(&mut request).await?;
     if reply.status().is_success() || upgrades.is_some() {
-        api.0.exec_sessions.record(id, None);
+        api.shared.exec_sessions.record(id, None);
     }
     let Some((client, engine)) = upgrades else { return Ok(with_permit(reply, request.stream_permit.take())) };
     let tunnel = tunnel(api, id.to_owned(), engine.await.map_err(broken)?);

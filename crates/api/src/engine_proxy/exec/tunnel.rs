@@ -135,7 +135,7 @@ impl Relay {
         };
         let error = self.encoder.error(&incomplete(&reason));
         if let Some(id) = &self.id {
-            self.api.0.exec_sessions.record(id, Some(reason));
+            self.api.shared.exec_sessions.record(id, Some(reason));
         }
         Part::Error(error)
     }
