@@ -142,7 +142,7 @@ impl Backup {
 
     /// Encodes and encrypts a state as a backup file.
     pub fn encrypt(mut header: BackupHeader, state: &Snapshot, key: &Key, rand: &dyn seams::Rand) -> Bytes {
-        header.key_check = text::hex(&key.seal(rand, KEY_CHECK, &[]));
+        header.key_check = hex::encode(key.seal(rand, KEY_CHECK, &[]));
         let header = serde_json::to_vec(&header).expect("a header is plain data, which always encodes");
         let mut file = BytesMut::with_capacity(header.len() + 64);
         file.put_slice(MAGIC);
@@ -160,7 +160,7 @@ impl Backup {
     pub fn decrypt(file: &Bytes, BackupKey(key): &BackupKey) -> Result<Backup, BackupError> {
         let (header, ciphertext) = BackupHeader::split(file)?;
         let check =
-            unhex(&header.key_check).ok_or_else(|| damaged("the KeyCheck field in its header is not valid hex"))?;
+            hex::decode(&header.key_check).map_err(|_| damaged("the KeyCheck field in its header is not valid hex"))?;
         match key.open(KEY_CHECK, check.into()) {
             Ok(_) => {}
             Err(DecryptError::AuthenticationFailed) => {
@@ -227,9 +227,4 @@ impl BackupHeader {
 
 fn damaged(reason: impl std::fmt::Display) -> BackupError {
     BackupError::Damaged(reason.to_string())
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits: Vec<u8> = text.chars().map(|c| c.to_digit(16).map(|d| d as u8)).collect::<Option<_>>()?;
-    digits.len().is_multiple_of(2).then(|| digits.chunks(2).map(|d| (d[0] << 4) | d[1]).collect())
 }

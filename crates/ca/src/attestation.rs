@@ -12,7 +12,6 @@ use rustls_pki_types::CertificateDer;
 use seams::Rand;
 use std::fmt;
 use subtle::ConstantTimeEq as _;
-use text::hex;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::X509Certificate;
 
@@ -62,7 +61,7 @@ pub fn generate_attestation_key(rand: &dyn Rand) -> AttestationKey {
 /// Returns the attestation name for a certificate.
 pub(crate) fn attestation_name(key: &AttestationKey, claims: &AttestedClaims<'_>) -> String {
     let code = compute_mac(key, &claims.message());
-    format!("{PREFIX}{:016x}-{}", claims.state_index, hex(&code))
+    format!("{PREFIX}{:016x}-{}", claims.state_index, hex::encode(code))
 }
 
 fn compute_mac(key: &AttestationKey, message: &[u8]) -> [u8; MAC_BYTES] {
@@ -80,9 +79,7 @@ fn parse_attestation_name(name: &str) -> Option<(u64, [u8; MAC_BYTES])> {
         return None;
     }
     let mut code = [0; MAC_BYTES];
-    for (at, byte) in code.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(digits.get(2 * at..2 * at + 2)?, 16).ok()?;
-    }
+    hex::decode_to_slice(digits, &mut code).ok()?;
     Some((u64::from_str_radix(index, 16).ok()?, code))
 }
 
@@ -270,7 +267,7 @@ mod tests {
     proptest! {
         #[test]
         fn random_input_parses_canonically_or_not_at_all(text in "(swarm-grant-)?\\PC{0,80}") {
-            let again = parse_attestation_name(&text).map(|(index, code)| format!("{PREFIX}{index:016x}-{}", hex(&code)));
+            let again = parse_attestation_name(&text).map(|(index, code)| format!("{PREFIX}{index:016x}-{}", hex::encode(code)));
             prop_assert!(again.is_none_or(|again| again == text));
         }
     }

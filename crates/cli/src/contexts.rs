@@ -170,7 +170,7 @@ impl Store {
                 "cannot locate context {name:?}: set HOME or DOCKER_CONFIG to find Docker's contexts"
             ))
         })?;
-        Ok(root.join("contexts").join(kind).join(text::hex(&Sha256::digest(name))))
+        Ok(root.join("contexts").join(kind).join(hex::encode(Sha256::digest(name))))
     }
 
     async fn read(&self, path: &Path) -> Result<Option<Value>, CliError> {

@@ -518,7 +518,7 @@ async fn env_files_support_bom_and_utf16() {
     tokio::fs::File::create(&path).await.unwrap().write_all(b"A=1\nB=\xfc\n").await.unwrap();
     let path = path.to_str().unwrap();
     let run = FakeDaemon::start().run(&["service", "create", "-d", "--env-file", path, "nginx"]).await;
-    let want = format!("cannot read {path}: line 2: the byte 0xFC is not UTF-8");
+    let want = format!("cannot read {path}: line 2: invalid UTF-8; save the file as UTF-8");
     assert!(run.stderr.starts_with(&want) && run.code == Some(1), "{}", run.stderr);
 }
 

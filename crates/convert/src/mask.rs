@@ -74,7 +74,7 @@ impl Mask {
             _ if is_variable || CHECK_KINDS.contains(&text.as_str()) => return,
             _ => String::new(),
         };
-        *text = format!("{name}(hidden {})", text::hex(&hmac::sign(&self.0, text.as_bytes()).as_ref()[..6]));
+        *text = format!("{name}(hidden {})", hex::encode(&hmac::sign(&self.0, text.as_bytes()).as_ref()[..6]));
     }
 
     /// Hides the texts in Docker's JSON of containers, services or a stack's record.

@@ -25,7 +25,7 @@ impl StoredCertificate {
         let host = self.parsed.names.iter().take(1).flat_map(|name| name.chars()).take(HOST_CHARS_MAX);
         let host: String = host.map(|c| if c.is_ascii_alphanumeric() || ".-".contains(c) { c } else { '_' }).collect();
         let hash = digest::digest(&digest::SHA256, self.parsed.key.cert.first().map_or(&[][..], |leaf| &leaf[..]));
-        let hash = text::hex(&hash.as_ref()[..6]);
+        let hash = hex::encode(&hash.as_ref()[..6]);
         format!("certificate.{host}.{hash}")
     }
 }

@@ -1,5 +1,7 @@
 //! The client of the API, for the CLI and for deployments inside the daemon. A [`Transport`] supplies the connections.
 
+pub use text::percent_encode as escape;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::request::Builder;
@@ -306,17 +308,6 @@ fn with_swarmlite_commands(message: &str) -> String {
     use crate::errors::{ALREADY_IN_SWARM, JOIN_TIMEOUT, LOCKED, NO_SWARM};
     let replace = |message: String, text: &&str| message.replace(text, &text.replace("\"docker ", "\"swarmlite "));
     [NO_SWARM, ALREADY_IN_SWARM, LOCKED, JOIN_TIMEOUT].iter().fold(message.to_owned(), replace)
-}
-
-/// Percent-encodes a URL component, except for the unreserved characters of RFC 3986.
-pub fn escape(part: &str) -> String {
-    part.bytes().fold(String::with_capacity(part.len()), |mut out, b| {
-        match b {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => out.push(char::from(b)),
-            _ => out.push_str(&format!("%{b:02X}")),
-        }
-        out
-    })
 }
 
 /// Encodes a query, including its leading `?`. The result is empty if there are no parameters.

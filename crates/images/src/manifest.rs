@@ -89,7 +89,7 @@ pub fn digest_of(data: &[u8]) -> Digest {
 }
 
 pub(crate) fn format_digest(digest: ring::digest::Digest) -> Digest {
-    let hex = text::hex(digest.as_ref());
+    let hex = hex::encode(digest.as_ref());
     format!("sha256:{hex}").parse().expect("a SHA-256 digest has 64 digits")
 }
 

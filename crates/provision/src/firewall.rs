@@ -60,7 +60,7 @@ impl Firewall {
         match self {
             Firewall::Ufw => rules.iter().map(Rule::ufw_command).collect(),
             Firewall::Firewalld => {
-                let zone = zone.map(|zone| format!(" --zone={}", quote(zone))).unwrap_or_default();
+                let zone = zone.map(|zone| format!(" --zone={}", text::shell_word(zone))).unwrap_or_default();
                 // `firewall-cmd` takes any number of options of one kind in a call.
                 let (restricted, public): (Vec<&Rule>, Vec<&Rule>) = rules.iter().partition(|r| r.source.is_some());
                 let calls = [restricted, public].into_iter().filter(|rules| !rules.is_empty());
@@ -117,19 +117,7 @@ pub(crate) fn is_interface(pattern: &str, interface: Option<&str>) -> bool {
 
 /// Returns whether `subnet`, which is an address or a CIDR range, contains `address`.
 pub(crate) fn contains(subnet: &str, address: IpAddr) -> bool {
-    let (network, length) = subnet.split_once('/').unwrap_or((subnet, "128"));
-    let (difference, bits) = match (network.parse::<IpAddr>(), address) {
-        (Ok(IpAddr::V4(network)), IpAddr::V4(address)) => (u128::from(network.to_bits() ^ address.to_bits()), 32_u32),
-        (Ok(IpAddr::V6(network)), IpAddr::V6(address)) => (network.to_bits() ^ address.to_bits(), 128),
-        _ => return false,
-    };
-    length.parse().is_ok_and(|length: u32| difference.checked_shr(bits.saturating_sub(length)).unwrap_or(0) == 0)
-}
-
-/// Quotes a word for a POSIX shell, if it needs quotes.
-fn quote(word: &str) -> String {
-    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
-    if is_plain { word.to_owned() } else { text::shell_quote(word) }
+    subnet.parse() == Ok(address) || subnet.parse::<ipnet::IpNet>().is_ok_and(|subnet| subnet.contains(&address))
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ pub(crate) fn environment(name: &str) -> Option<String> {
 
 /// Returns the SHA-256 checksum of `content`, in hexadecimal.
 pub(crate) fn checksum(content: &[u8]) -> String {
-    text::hex(&Sha256::digest(content))
+    hex::encode(Sha256::digest(content))
 }
 
 /// Returns the key that the user gave, or else that of the environment or of this build.

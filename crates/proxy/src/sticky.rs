@@ -27,5 +27,5 @@ impl<'a> Session<'a> {
 
 pub(crate) fn keyed_id(service: &ServiceId, task: &TaskId, address: SocketAddr) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, format!("{service}{task}").as_bytes());
-    text::hex(&hmac::sign(&key, address.to_string().as_bytes()).as_ref()[..ID_BYTES])
+    hex::encode(&hmac::sign(&key, address.to_string().as_bytes()).as_ref()[..ID_BYTES])
 }

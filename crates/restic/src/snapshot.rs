@@ -5,8 +5,8 @@ mod state;
 use crate::directory::Root;
 use crate::error::{Cause, Error};
 use model::{BackupInfo, Timestamp};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use std::collections::BTreeSet;
-use std::fmt::Write;
 
 /// The tag of every point.
 pub(crate) const POINT: &str = "point";
@@ -109,7 +109,8 @@ impl Snapshot {
     pub(crate) fn root(&self) -> Option<Root> {
         let fields: Vec<&str> = self.values(ROOT).next()?.split(':').collect();
         let [uid, gid, mode, seconds, nanoseconds] = fields[..] else { return None };
-        let xattr = |text: &str| text.split_once(':').and_then(|(name, value)| unescape(name).zip(unescape(value)));
+        let unescape = |text: &str| Vec::from_iter(percent_decode_str(text));
+        let xattr = |text: &str| text.split_once(':').map(|(name, value)| (unescape(name), unescape(value)));
         Some(Root {
             uid: uid.parse().ok()?,
             gid: gid.parse().ok()?,
@@ -143,30 +144,12 @@ pub(crate) fn format_time(time: Timestamp) -> String {
 /// Percent-encodes all bytes except those that Docker allows in a volume name. Without this, restic would split a tag
 /// that contains a comma.
 pub(crate) fn escape(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for &byte in bytes {
-        if byte.is_ascii_alphanumeric() || b"_.-".contains(&byte) {
-            text.push(byte.into());
-        } else {
-            let _ = write!(text, "%{byte:02X}");
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'.').remove(b'-');
+    percent_encode(bytes, ESCAPED).to_string()
 }
 
 pub(crate) fn unescape_text(text: &str) -> Option<String> {
-    String::from_utf8(unescape(text)?).ok()
-}
-
-fn unescape(text: &str) -> Option<Vec<u8>> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (code, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(code, 16).ok()?);
-        bytes.extend(rest.as_bytes());
-    }
-    Some(bytes)
+    percent_decode_str(text).decode_utf8().ok().map(String::from)
 }
 
 #[cfg(test)]

@@ -42,14 +42,10 @@ impl ErrorPages {
     /// Returns the path and query of the error page. `original` is the status of the response that the page replaces,
     /// and `request_url` is the URL that the client requested.
     pub fn path_and_query(&self, original: u16, request_url: &str) -> String {
-        let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            true => char::from(byte).to_string(),
-            false => format!("%{byte:02X}"),
-        };
         format!("/{}", self.query.strip_prefix('/').unwrap_or(&self.query))
             .replace("{status}", &self.status(original).to_string())
             .replace("{originalStatus}", &original.to_string())
-            .replace("{url}", &request_url.bytes().map(escape).collect::<String>())
+            .replace("{url}", &text::percent_encode(request_url))
     }
 
     pub(crate) fn set(&mut self, option: &str, value: &str) -> Result<(), Problem> {

@@ -1,4 +1,4 @@
-//! Durations in Go's syntax, such as `1h30m`.
+//! Durations in Go's syntax, such as `1h30m`, and in messages.
 
 use std::time::Duration;
 
@@ -21,6 +21,15 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         total.checked_add(Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?)
     });
     total.filter(|_| !text.is_empty())
+}
+
+/// Formats a duration for a message, such as `90 s` or `23 h`. Rounds down to the unit.
+pub fn age(duration: Duration) -> String {
+    match duration.as_secs() {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3600),
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Changes records through version 4 of Cloudflare's API. Each value is a separate record with its own TTL.
 
 use super::retry::{Failure, is_transient};
-use super::{AddressChange, Change, DnsClient, ZONE_REMEDY, alias_error, printable, query_value, record_type};
+use super::{AddressChange, Change, DnsClient, ZONE_REMEDY, alias_error, printable, record_type};
 use control::acme_credentials::CloudflareConfig;
 use http::{Request, request};
 use model::{ChallengeRecord, is_private_address};
@@ -118,7 +118,7 @@ async fn address_records(
     url: &str,
     name: &str,
 ) -> Result<Vec<AddressRecord>, Failure> {
-    let listed = list(client, &config.record_headers, &format!("{url}?name={}", query_value(name))).await?;
+    let listed = list(client, &config.record_headers, &format!("{url}?name={}", text::percent_encode(name))).await?;
     let mut records = Vec::new();
     for found in listed.iter().filter(|found| string(found, "name").eq_ignore_ascii_case(name)) {
         match (string(found, "type"), string(found, "content").parse::<IpAddr>()) {
@@ -142,7 +142,7 @@ async fn records_url(client: &DnsClient, config: &CloudflareConfig, zone: &str) 
 }
 
 async fn find_zone(client: &DnsClient, config: &CloudflareConfig, zone: &str) -> Result<String, Failure> {
-    let url = |name: &str| format!("{}/zones?name={}", config.endpoint, query_value(name));
+    let url = |name: &str| format!("{}/zones?name={}", config.endpoint, text::percent_encode(name));
     let mut zones = list(client, &config.zone_headers, &url(zone)).await?;
     // Cloudflare knows an internationalized zone by its Unicode name, although its records have ASCII names.
     let unicode = to_unicode(zone);

@@ -283,15 +283,6 @@ fn alias_error(name: &str, alias: &str) -> String {
     format!("{name} has {alias}, so it cannot have addresses of its own: remove that record, or choose another name")
 }
 
-/// Percent-encodes all but the unreserved characters (RFC 3986, 2.3), as AWS signatures require.
-fn query_value(value: &str) -> String {
-    let encode = |byte: u8| match byte {
-        b'-' | b'.' | b'_' | b'~' | b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    value.bytes().map(encode).collect()
-}
-
 /// Shortens a provider's message and removes its control characters.
 fn printable(message: &str) -> String {
     message.chars().filter(|c| !c.is_control()).take(MESSAGE_CHARS_MAX).collect()

@@ -5,9 +5,7 @@
 
 use super::retry::{Failure, is_transient};
 use super::sigv4::signed_request;
-use super::{
-    AddressChange, Change, DnsClient, POLL_INTERVAL, ZONE_REMEDY, alias_error, printable, query_value, record_type,
-};
+use super::{AddressChange, Change, DnsClient, POLL_INTERVAL, ZONE_REMEDY, alias_error, printable, record_type};
 use control::acme_credentials::Route53Config;
 use http::Method;
 use model::ChallengeRecord;
@@ -202,7 +200,7 @@ async fn record_sets(
     path: &str,
     name: &str,
 ) -> Result<Vec<String>, Failure> {
-    let first_page = format!("{path}?maxitems={PAGE_ITEMS}&name={}.", query_value(&escape_name(name)));
+    let first_page = format!("{path}?maxitems={PAGE_ITEMS}&name={}.", text::percent_encode(&escape_name(name)));
     let (mut page, mut sets) = (first_page.clone(), Vec::new());
     for _ in 0..PAGES_MAX {
         // The name is not a filter. The list starts there, and continues through the rest of the zone.
@@ -212,9 +210,12 @@ async fn record_sets(
         if !is_name(element(&list, "NextRecordName"), name) {
             return Ok(sets);
         }
-        page = format!("{first_page}&type={}", query_value(element(&list, "NextRecordType")));
+        page = format!("{first_page}&type={}", text::percent_encode(element(&list, "NextRecordType")));
         if has_element(&list, "NextRecordIdentifier") {
-            page = format!("{page}&identifier={}", query_value(&unescape(element(&list, "NextRecordIdentifier"))));
+            page = format!(
+                "{page}&identifier={}",
+                text::percent_encode(&unescape(element(&list, "NextRecordIdentifier")))
+            );
         }
     }
     let max = PAGE_ITEMS * PAGES_MAX;

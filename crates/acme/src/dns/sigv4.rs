@@ -4,13 +4,12 @@ use control::acme_credentials::Route53Config;
 use http::{Method, Request, Uri, request};
 use ring::{digest, hmac};
 use std::time::Duration;
-use text::hex;
 
 /// The region with which requests to global services are signed.
 const REGION: &str = "us-east-1";
 
 /// Returns a request builder with the signature headers set. The URL's path must not contain characters that need
-/// percent-encoding, and the values in its query must be encoded with `query_value`.
+/// percent-encoding, and the values in its query must be encoded with `text::percent_encode`.
 pub(super) fn signed_request(
     keys: &Route53Config,
     service: &str,
@@ -39,7 +38,7 @@ pub(super) fn signed_request(
     let signature = scope.split('/').chain([text.as_str()]).fold(secret, |key, part| {
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec()
     });
-    let (id, signature) = (&keys.access_key_id, hex(&signature));
+    let (id, signature) = (&keys.access_key_id, hex::encode(&signature));
     let authorization =
         format!("AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}");
     let request = Request::builder().method(method).uri(&url).header("authorization", authorization);
@@ -47,5 +46,5 @@ pub(super) fn signed_request(
 }
 
 fn sha256(text: &str) -> String {
-    hex(digest::digest(&digest::SHA256, text.as_bytes()).as_ref())
+    hex::encode(digest::digest(&digest::SHA256, text.as_bytes()).as_ref())
 }

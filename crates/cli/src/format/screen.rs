@@ -1,6 +1,7 @@
 //! Color and tables for people. Output that is not a terminal stays plain, because scripts read it.
 
 use super::table;
+use unicode_width::UnicodeWidthStr as _;
 
 /// The space between two columns of a table that would not fit otherwise.
 const NARROW_PADDING: usize = 2;
@@ -88,7 +89,7 @@ impl Screen {
                         out += &" ".repeat(std::mem::take(&mut gap));
                         out += &color.map_or(part.to_owned(), |color| self.paint(color, part));
                     }
-                    gap += widths[column].saturating_sub(part.chars().count()) + padding;
+                    gap += widths[column].saturating_sub(part.width()) + padding;
                 }
                 out.push('\n');
             }
@@ -104,8 +105,8 @@ fn fit(rows: &[Vec<&str>], columns: usize) -> (Vec<usize>, usize) {
         let of_column = |column| rows.iter().filter_map(|row| row.get(column)).map(|cell: &&str| measure(cell)).max();
         Vec::from_iter((0..count).map(|column| of_column(column).unwrap_or(0)))
     };
-    let mut widths = widest(|cell| cell.chars().count());
-    let least = widest(|cell| cell.split(' ').map(|word| word.chars().count()).max().unwrap_or(0));
+    let mut widths = widest(str::width);
+    let least = widest(|cell| cell.split(' ').map(str::width).max().unwrap_or(0));
     let total = |widths: &[usize], padding: usize| widths.iter().sum::<usize>() + padding * count.saturating_sub(1);
     if total(&widths, table::PADDING) <= columns {
         return (widths, table::PADDING);
@@ -121,7 +122,7 @@ fn fit(rows: &[Vec<&str>], columns: usize) -> (Vec<usize>, usize) {
 fn wrap(cell: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in cell.split(' ') {
-        match lines.last_mut().filter(|line| line.chars().count() + word.chars().count() < width) {
+        match lines.last_mut().filter(|line| line.width() + word.width() < width) {
             Some(line) => line.extend([" ", word]),
             None => lines.push(word.to_owned()),
         }

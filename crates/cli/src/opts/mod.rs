@@ -7,7 +7,6 @@ mod network;
 mod port;
 mod resource;
 mod timestamp;
-mod words;
 
 pub(crate) use docker_api::client::filters_query;
 pub(crate) use external_ca::{ExternalCaFlag, external_ca, external_cas};
@@ -17,7 +16,6 @@ pub(crate) use network::{dns_search, network};
 pub(crate) use port::{PortSelector, Ports, host_prefixes, long_form, port, port_selector};
 pub(crate) use resource::{credential_spec, device, generic_resource, generic_resources, gpus, swap_bytes};
 pub(crate) use timestamp::timestamp;
-pub(crate) use words::words;
 
 use docker_api::{GoDuration, InvalidSize, PlacementPreference, SpreadOver, Ulimit, ram_in_bytes};
 use routes::NativeRoute;
@@ -104,6 +102,11 @@ pub(crate) fn ratio(text: &str) -> Result<f32, String> {
         Ok(_) => Err("must be between 0 and 1".to_owned()),
         Err(_) => Err(format!("strconv.ParseFloat: parsing {text:?}: invalid syntax")),
     }
+}
+
+/// Splits a command into its words.
+pub(crate) fn words(command: &str) -> Result<Vec<String>, String> {
+    text::command_words(command).ok_or_else(|| format!("unterminated quote in {command:?}"))
 }
 
 /// Parses a Go duration, which must not be negative.

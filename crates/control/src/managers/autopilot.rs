@@ -13,7 +13,6 @@ use crate::eligibility::down_since;
 use crate::managers::candidates::invalidate_old_manager_certs;
 use model::{Autopilot, Node, NodeId, NodeState, Role, SPARE_MANAGER_LABEL, Timestamp};
 use std::sync::Arc;
-use std::time::Duration;
 use store::{Check, Snapshot, Transaction};
 
 /// Autopilot's assessment of the managers.
@@ -145,7 +144,7 @@ fn lost_managers(
             lost.push((since, node.clone()));
         } else {
             advice.wake_at = Some(advice.wake_at.map_or(at, |w| w.min(at)));
-            let (down_for, after) = (format_duration(now.since(since)), format_duration(policy.after));
+            let (down_for, after) = (text::age(now.since(since)), text::age(policy.after));
             advice.lines.push(format!(
                 "manager {} has been down for {down_for}; it is considered lost after {after}",
                 name(node)
@@ -230,7 +229,7 @@ fn continue_replacement(
         return None;
     }
     let verb = if policy.on { "demoting" } else { "would demote" };
-    let down_for = format_duration(now.since(down_since(lost)));
+    let down_for = text::age(now.since(down_since(lost)));
     lines.push(format!(
         "{spare_name} is replacing manager {lost_name}, which has been down for {down_for}; {verb} {lost_name}"
     ));
@@ -252,13 +251,4 @@ fn revert_replacement(
     let verb = if policy.on { "demoting" } else { "would demote" };
     lines.push(format!("{reason}; {verb} {} back to worker", name(spare)));
     Some(AutopilotAction::Revert { spare: spare.id.clone() })
-}
-
-/// Formats a duration for a status message.
-fn format_duration(span: Duration) -> String {
-    match span.as_secs() {
-        s @ 0..120 => format!("{s} s"),
-        s @ 120..7200 => format!("{} min", s / 60),
-        s => format!("{} h", s / 3600),
-    }
 }

@@ -114,14 +114,6 @@ fn is_backup(name: &str) -> bool {
         || labels::find(name).is_some_and(|label| label.in_copy == InCopy::RemovedWithBackups)
 }
 
-/// Quotes a word for a shell, if it needs that.
-fn quoted(word: &str) -> String {
-    if word.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c)) {
-        return word.to_owned();
-    }
-    text::shell_quote(word)
-}
-
 // === impl Rewriter ===
 
 impl Rewriter<'_> {
@@ -160,7 +152,7 @@ impl Rewriter<'_> {
             self.errors.insert(format!(
                 "service {service} uses the {kind} {name}, which is outside the copy: remove it from the Compose file, \
                  or allow it with --share {}",
-                quoted(name)
+                text::shell_word(name)
             ));
         }
     }

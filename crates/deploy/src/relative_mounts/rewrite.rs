@@ -356,13 +356,13 @@ impl Rewriter<'_> {
     }
 
     fn config_name(&self, source: &Source, identity: &[u8]) -> String {
-        let hash = text::hex(digest(&SHA256, &[source.path.as_bytes(), &[0], identity].concat()).as_ref());
+        let hash = hex::encode(digest(&SHA256, &[source.path.as_bytes(), &[0], identity].concat()).as_ref());
         format!("{:.*}-{hash:.HASH_CHARS$}", DEPENDENCY_NAME_CHARS_MAX - HASH_CHARS - 1, self.facts.name(&source.path))
     }
 
     fn add_config(&self, stack: &mut Stack, source: &Source, name: &str, mut data: Vec<u8>, is_tracked: bool) {
         if data.len() >= CONFIG_BYTES_LIMIT {
-            let tag = text::hex(digest(&SHA256, source.path.as_bytes()).as_ref());
+            let tag = hex::encode(digest(&SHA256, source.path.as_bytes()).as_ref());
             let image = format!("{}-files:{tag:.HASH_CHARS$}", self.facts.stack.to_lowercase());
             let link = FilesImage::new(data.clone()).link.encode();
             stack

@@ -68,7 +68,7 @@ pub(super) fn restore_advice(snapshot: &Snapshot, node: &Node, now: Timestamp) -
         let paths = host_paths(snapshot, services.iter().copied()).into_iter().filter(|(_, on)| *on == node.id);
         let names = volumes.into_iter().chain(paths.map(|(name, _)| name));
         let time = names.filter_map(|name| Some(status_of(snapshot, &name)?.last_success.as_ref()?.time)).min()?;
-        let age = crate::protection::node_loss::age(now.since(time));
+        let age = text::age(now.since(time));
         Some(format!("; if it does not return, `swarmlite backup restore {stack}` restores data that is {age} old"))
     };
     stacks(snapshot).into_iter().filter_map(advice).take(ADVISED_STACKS_MAX).collect()

@@ -1,7 +1,6 @@
 //! The alert rule for standbys, and the advice that names one when its source is down.
 
 use super::condition::{AlertKind, Condition};
-use crate::protection::node_loss::age;
 use control::eligibility::is_down;
 use control::volume_location::node_name;
 use features::standby::{AGE_MAX, needs};
@@ -9,6 +8,7 @@ use model::{Node, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
+use text::age;
 
 /// Returns a condition for each stack whose standby is missing or old. A first round may take as long as it needs.
 pub(super) fn conditions(snapshot: &Snapshot, delay: Duration, now: Timestamp) -> Vec<Condition> {

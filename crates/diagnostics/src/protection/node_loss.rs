@@ -6,8 +6,8 @@ use control::volume_location::{node_name, on_node_loss};
 use features::backup_scope::status_of;
 use features::standby::{self, Need};
 use model::{OnNodeLoss, Round, Timestamp};
-use std::time::Duration;
 use store::Snapshot;
+use text::age;
 
 /// The cost of losing one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,15 +22,6 @@ pub struct NodeLoss {
     pub standby: Option<(String, Round)>,
     /// Whether the standby would take over without a command.
     pub is_automatic: bool,
-}
-
-/// Returns a duration in its largest whole unit.
-pub(crate) fn age(duration: Duration) -> String {
-    match duration.as_secs() {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ ..7200 => format!("{} min", seconds / 60),
-        seconds => format!("{} h", seconds / 3600),
-    }
 }
 
 /// Returns the cost for each node with the stack's volumes.

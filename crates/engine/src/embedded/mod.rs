@@ -200,7 +200,7 @@ impl EmbeddedEngine {
     fn new_id(&self) -> String {
         let mut id = [0; 32];
         self.inner.rand.fill(&mut id);
-        text::hex(&id)
+        hex::encode(id)
     }
 
     /// Simulates one call: waits for its latency, applies any injected fault, and runs `work`. A fault may also discard

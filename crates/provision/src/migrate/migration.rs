@@ -273,7 +273,7 @@ impl Migration {
     }
 
     async fn write(&self, name: &str, content: &[u8]) -> Result<(), CommandError> {
-        let (purpose, checksum) = (format!("write {DIRECTORY}/{name}"), text::hex(&Sha256::digest(content)));
+        let (purpose, checksum) = (format!("write {DIRECTORY}/{name}"), hex::encode(Sha256::digest(content)));
         Host::Remote(self.manager()).step(&purpose, &["write", name, &checksum], content).await.map(drop)
     }
 }

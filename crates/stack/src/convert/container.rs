@@ -1,7 +1,6 @@
 //! Converts a Compose service's container settings.
 
 use super::reader::{Field, Section};
-use super::words::words;
 use super::{Definitions, Dialect, StackScope, files, mounts};
 use docker_api::{
     AppArmorOptions, ContainerSpec, CredentialSpec, DnsConfig, HealthConfig, Privileges, SeLinuxContext,
@@ -9,6 +8,7 @@ use docker_api::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
+use text::command_words;
 
 /// The name that stands for all capabilities.
 const ALL: &str = "ALL";
@@ -77,7 +77,7 @@ fn entrypoint(scope: StackScope<'_>, field: Option<Field<'_>>, args: &[String]) 
 pub(super) fn command(field: Option<Field<'_>>, if_empty: &str) -> Vec<String> {
     let Some(field) = field else { return Vec::new() };
     let found = match field.scalar() {
-        Some(_) => field.parse(|text| words(text).ok_or("unterminated quote")).unwrap_or_default(),
+        Some(_) => field.parse(|text| command_words(text).ok_or("unterminated quote")).unwrap_or_default(),
         None => field.texts(),
     };
     if found.is_empty() {

@@ -22,7 +22,6 @@ mod service;
 #[cfg(test)]
 mod tests;
 mod unsupported;
-mod words;
 
 pub use build::{BuildMode, ImageBuild};
 pub use pre_start::pre_start_owner;

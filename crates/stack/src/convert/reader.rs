@@ -383,20 +383,6 @@ pub(super) fn last_per_target<T>(items: Vec<(Field<'_>, T)>, target: impl Fn(&T)
 /// Returns the closest known key within an edit distance of two.
 fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
     let similar = known.iter().filter(|other| key.len() <= 4 * (other.len() + 2));
-    let near = similar.map(|other| (distance(key, other), *other)).min()?;
+    let near = similar.map(|other| (strsim::levenshtein(key, other), *other)).min()?;
     (near.0 <= 2 && near.0 < key.len()).then_some(near.1)
-}
-
-/// Returns the Levenshtein distance.
-fn distance(one: &str, other: &str) -> usize {
-    let mut row: Vec<usize> = (0..=other.chars().count()).collect();
-    for (i, a) in one.chars().enumerate() {
-        let mut before = std::mem::replace(&mut row[0], i + 1);
-        for (j, b) in other.chars().enumerate() {
-            let changed = before + usize::from(a != b);
-            before = row[j + 1];
-            row[j + 1] = changed.min(before + 1).min(row[j] + 1);
-        }
-    }
-    row[row.len() - 1]
 }

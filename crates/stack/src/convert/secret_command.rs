@@ -2,13 +2,13 @@
 
 use super::Stack;
 use super::reader::Field;
-use super::words::words;
 use std::collections::{BTreeMap, BTreeSet};
+use text::command_words;
 
 /// Reads a program and its arguments from a list, or from a string that is split as in a shell.
 pub(super) fn arguments(field: &Field<'_>) -> Vec<String> {
     let arguments = match field.scalar() {
-        Some(_) => field.parse(|text| words(text).ok_or("unterminated quote")),
+        Some(_) => field.parse(|text| command_words(text).ok_or("unterminated quote")),
         None => Some(field.texts()),
     };
     if arguments.as_ref().is_some_and(|arguments| arguments.first().is_none_or(String::is_empty)) {

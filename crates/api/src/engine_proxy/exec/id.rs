@@ -37,8 +37,7 @@ impl FromStr for ExecId {
     type Err = InvalidExecId;
     fn from_str(text: &str) -> Result<ExecId, InvalidExecId> {
         let (digits, exec) = text.split_at_checked(NODE_DIGITS).ok_or(InvalidExecId)?;
-        let byte = |at| digits.get(at..at + 2).and_then(|pair| u8::from_str_radix(pair, 16).ok()).map(char::from);
-        let node: Option<String> = (0..NODE_DIGITS).step_by(2).map(byte).collect();
+        let node = hex::decode(digits).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         let node = node.and_then(|node| node.parse().ok()).ok_or(InvalidExecId)?;
         ExecId::new(node, exec.to_owned()).ok_or(InvalidExecId)
     }
@@ -46,8 +45,7 @@ impl FromStr for ExecId {
 
 impl fmt::Display for ExecId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.node.as_str().bytes().try_for_each(|byte| write!(f, "{byte:02x}"))?;
-        f.write_str(&self.exec)
+        write!(f, "{}{}", hex::encode(self.node.as_str()), self.exec)
     }
 }
 

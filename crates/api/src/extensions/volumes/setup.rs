@@ -42,7 +42,7 @@ pub(crate) async fn prepare(api: &Api, request: Request) -> Result<Reply, Failur
         return Ok(json(&BackupPreparation { missing, ..BackupPreparation::default() }));
     }
     let rand = &*api.deps().env.rand;
-    setup.values.entry(PASSWORD.to_owned()).or_insert_with(|| Secret(text::hex(Key::generate(rand).as_bytes())));
+    setup.values.entry(PASSWORD.to_owned()).or_insert_with(|| Secret(hex::encode(Key::generate(rand).as_bytes())));
     setup.values.entry(STATE_KEY.to_owned()).or_insert_with(|| Secret(Key::generate(rand).to_text(KeyFormat::Backup)));
     let repository = setup.credentials()?.repository;
     let may_be_absent = may_create_repository(&state, &repository.location);

@@ -9,7 +9,6 @@ use docker_api::{GoDuration, Node, Swarm, SwarmSpec, TlsInfo};
 use sha2::{Digest as _, Sha256};
 use std::path::PathBuf;
 use std::time::Duration;
-use text::hex;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How many pending nodes the progress output lists by name.
@@ -143,7 +142,7 @@ fn progress(desired: &TlsInfo, rotating: bool, nodes: &[Node]) -> RotationProgre
     let roots = if moved { nodes.iter().filter(|n| has_root(n)).count() } else { 0 };
     let pending = nodes.iter().filter(|n| !has_certificate(n) || (moved && !has_root(n)));
     RotationProgress {
-        digest: format!("sha256:{}", hex(&Sha256::digest(desired.trust_root.as_bytes()))),
+        digest: format!("sha256:{}", hex::encode(Sha256::digest(desired.trust_root.as_bytes()))),
         certificates,
         roots,
         nodes: nodes.len(),

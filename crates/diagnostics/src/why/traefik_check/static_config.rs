@@ -92,6 +92,7 @@ fn from_flags(container: &ContainerSpec) -> StaticConfig {
     let mut words: Vec<String> = container.command.iter().chain(&container.args).cloned().collect();
     // A wrapper such as `sh -c "export …; exec traefik --…"` has the flags inside its script.
     if words.first().is_some_and(|program| program.ends_with("sh")) {
+        let script_words = |script: &str| text::command_words(&script.replace(';', " ")).unwrap_or_default();
         let split = |word: String| if word.starts_with("--") { vec![word] } else { script_words(&word) };
         words = words.into_iter().flat_map(split).collect();
     }
@@ -112,20 +113,6 @@ fn from_flags(container: &ContainerSpec) -> StaticConfig {
         stored.push_str(value);
     }
     StaticConfig(options)
-}
-
-/// Splits a shell script at unquoted whitespace, and removes quotes and backslashes. It expands nothing.
-fn script_words(script: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
-    for c in script.chars().filter(|c| *c != '\\') {
-        match quote {
-            Some(open) if c == open => quote = None,
-            None if matches!(c, '"' | '\'') => quote = Some(c),
-            None if c.is_whitespace() || c == ';' => words.push(std::mem::take(&mut word)),
-            _ => word.push(c),
-        }
-    }
-    words.into_iter().chain([word]).filter(|word| !word.is_empty()).collect()
 }
 
 fn from_environment(container: &ContainerSpec) -> StaticConfig {

@@ -133,7 +133,7 @@ fn checkout_index(directory: &Path) -> Vec<u8> {
 /// Returns true if the index has this version of a file. In its versions 2 and 3, an entry ends with the ID of the
 /// content, two bytes of flags, the path and a NUL byte (see gitformat-index).
 fn is_checked_out(index: &[u8], name: &str, id: &str) -> bool {
-    let id = Vec::from_iter((0..id.len()).step_by(2).filter_map(|at| u8::from_str_radix(id.get(at..at + 2)?, 16).ok()));
+    let Some(id) = hex::decode(id).ok().filter(|id| !id.is_empty()) else { return false };
     let starts = index.windows(id.len()).enumerate().filter(|(_, bytes)| *bytes == id).map(|(at, _)| at + id.len() + 2);
     let mut paths = starts.filter_map(|at| index.get(at..)?.split(|byte| *byte == 0).next());
     paths.any(|path| Path::new(&*String::from_utf8_lossy(path)).ends_with(name))

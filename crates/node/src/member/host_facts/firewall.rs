@@ -47,7 +47,7 @@ pub(super) fn from_iptables(
     };
     let mut chains = Chains::new();
     for (chain, rule) in listing.lines().filter_map(|line| line.strip_prefix("-A ")?.split_once(' ')) {
-        chains.entry(chain).or_default().push(words(rule));
+        chains.entry(chain).or_default().push(text::firewall_words(rule));
     }
     let allows_all = kind == FirewallKind::Ufw && has("-P INPUT ACCEPT");
     let openings = if allows_all { vec![Opening::default()] } else { find_openings(&chains, "INPUT", uplink)? };
@@ -87,7 +87,7 @@ pub(super) fn from_nftables(
         match line.strip_prefix("chain ") {
             Some(rest) => chain = rest.trim_end_matches([' ', '{']),
             None if line == "}" => chain = "",
-            None => chains.entry(chain).or_default().push(words(line)),
+            None => chains.entry(chain).or_default().push(text::firewall_words(line)),
         }
     }
     if !chains.contains_key("filter_INPUT") {
@@ -130,22 +130,6 @@ fn find_openings(chains: &Chains<'_>, input: &str, uplink: Option<&str>) -> Resu
         }
     }
     Ok(found.into_iter().collect())
-}
-
-/// Splits a rule into words. A quoted text or a set in braces is one word, without its delimiters.
-fn words(rule: &str) -> Vec<&str> {
-    let (mut all, mut rest) = (Vec::new(), rule.trim_start());
-    while !rest.is_empty() {
-        let (text, end) = match (rest.strip_prefix('"'), rest.strip_prefix('{')) {
-            (Some(text), _) => (text, '"'),
-            (_, Some(text)) => (text, '}'),
-            _ => (rest, ' '),
-        };
-        let (word, after) = text.split_once(end).unwrap_or((text, ""));
-        all.push(word);
-        rest = after.trim_start();
-    }
-    all
 }
 
 fn parse_protocol(name: &str) -> Option<Protocol> {

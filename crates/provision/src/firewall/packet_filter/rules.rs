@@ -58,20 +58,9 @@ enum Verdict {
     Return(Block),
 }
 
-/// Splits a rule into words. A quoted text or a set in braces is one word, without its delimiters.
+/// Splits a rule into words, and removes the quotes inside a set.
 fn words(rule: &str) -> Vec<String> {
-    let (mut all, mut rest) = (Vec::new(), rule.trim());
-    while !rest.is_empty() {
-        let split = match (rest.strip_prefix('"'), rest.strip_prefix('{')) {
-            (Some(text), _) => text.split_once('"'),
-            (_, Some(text)) => text.split_once('}'),
-            _ => rest.split_once(char::is_whitespace),
-        };
-        let (word, after) = split.unwrap_or((rest, ""));
-        all.push(word.replace('"', ""));
-        rest = after.trim_start();
-    }
-    all
+    text::firewall_words(rule.trim()).into_iter().map(|word| word.replace('"', "")).collect()
 }
 
 // === impl Table ===

@@ -1,7 +1,10 @@
-//! Splits a command into words as the Docker CLI does. The rules are close to those of a shell.
+//! Splits commands and firewall rules into words.
+//!
+//! The `shlex` crate cannot split commands, because it follows POSIX and keeps the backslash of `"a\nb"`. The Docker CLI
+//! drops it, and another result would restart services with other arguments.
 
-/// Splits a command into words. Returns `None` if a quote is unterminated.
-pub(super) fn words(text: &str) -> Option<Vec<String>> {
+/// Splits a command as the Docker CLI does. Returns `None` if a quote is unterminated.
+pub fn command_words(text: &str) -> Option<Vec<String>> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut chars = text.chars();
     while let Some(ch) = chars.next() {
@@ -27,9 +30,31 @@ pub(super) fn words(text: &str) -> Option<Vec<String>> {
     quote.is_none().then_some(words)
 }
 
+/// Splits a rule of iptables or nftables. A quoted text or a set in braces is one word, without its delimiters.
+pub fn firewall_words(rule: &str) -> Vec<&str> {
+    let (mut all, mut rest) = (Vec::new(), rule.trim_start());
+    while !rest.is_empty() {
+        let (text, end) = match (rest.strip_prefix('"'), rest.strip_prefix('{')) {
+            (Some(text), _) => (text, '"'),
+            (_, Some(text)) => (text, '}'),
+            _ => (rest, ' '),
+        };
+        let (word, after) = text.split_once(end).unwrap_or((text, ""));
+        all.push(word);
+        rest = after.trim_start();
+    }
+    all
+}
+
 #[cfg(test)]
 mod tests {
-    use super::words;
+    use super::*;
+
+    #[test]
+    fn firewall_rule_keeps_quoted_texts_and_sets_whole() {
+        let words = firewall_words(r#"  tcp dport {80, 443}  comment "the proxy" accept"#);
+        assert_eq!(words, ["tcp", "dport", "80, 443", "comment", "the proxy", "accept"]);
+    }
 
     #[test]
     fn command_splits_like_a_shell() {
@@ -42,8 +67,8 @@ mod tests {
             ("serve\n# it's on\n  --port 80 #\n'# x'", &["serve", "--port", "80", "# x"]),
             ("", &[]),
         ] {
-            assert_eq!(words(text).unwrap(), expected, "{text}");
+            assert_eq!(command_words(text).unwrap(), expected, "{text}");
         }
-        assert_eq!(words("it's"), None);
+        assert_eq!(command_words("it's"), None);
     }
 }
