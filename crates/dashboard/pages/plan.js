@@ -1,5 +1,5 @@
 // @ts-check
-// Dialogs for changes. Every change is previewed with a dry run before the user can apply it.
+// Dialogs for changes. A change is previewed with a dry run, or described if the API has none, before it is applied.
 
 import { may } from "./access.js";
 import * as api from "./api.js";
@@ -85,9 +85,10 @@ export async function planChange({ method, path, body, notes }) {
 }
 
 /**
- * Shows the plan that `prepare` returns, and calls its `apply` if the user confirms it.
+ * Shows the plan that `prepare` returns, and calls its `apply` if the user confirms it. A change without a dry run
+ * has only notes.
  * @param {string} title
- * @param {() => Promise<{plan: any, notes?: string[], apply: () => Promise<unknown>}>} prepare
+ * @param {() => Promise<{plan?: any, notes?: string[], apply: () => Promise<unknown>}>} prepare
  * @param {Callbacks} [callbacks]
  */
 export async function confirmPlan(title, prepare, callbacks = {}) {
@@ -103,9 +104,9 @@ export async function confirmPlan(title, prepare, callbacks = {}) {
   }
   try {
     const { plan, notes = [], apply } = await prepare();
-    fill(inner, ...notes.map((note) => element("p", {}, withCode(note))), ...renderPlan(plan),
+    fill(inner, ...notes.map((note) => element("p", {}, withCode(note))), ...(plan ? renderPlan(plan) : []),
       !may("deploy") && element("p.notice.mild", {}, "Your role can preview changes, but not apply them."));
-    confirmButton.disabled = !plan.Changes || !may("deploy");
+    confirmButton.disabled = (plan && !plan.Changes) || !may("deploy");
     confirmButton.addEventListener("click", async () => {
       confirmButton.disabled = true;
       isSubmitted = true;

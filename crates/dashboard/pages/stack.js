@@ -3,6 +3,7 @@
 
 import { may, mayPlanStack } from "./access.js";
 import * as api from "./api.js";
+import { backupsSection } from "./backups.js";
 import { healthSummary } from "./board.js";
 import { deployStack } from "./deploy.js";
 import { element, fill, list, patch, row, search, table, withCode } from "./dom.js";
@@ -17,7 +18,7 @@ import { plural, compareNames, formatDuration, formatShortTime, sentence } from 
 /** @typedef {{Name: string, URLs: string[], Ports: string[]}} ServiceReport */
 /** @typedef {{Name: string, BackupHealth: string, BackedUpAt: string | null}} VolumeReport */
 /** @typedef {{Source: string, Omission?: string, Reason?: string}} MountReport */
-/** @typedef {{Name: string, Version: number | null, Outcome: string, Commit: string, DeployedAt: string | null, Services: ServiceReport[], Certificates: import("./routes.js").Certificate[], Volumes: VolumeReport[], Mounts?: MountReport[], NodeLosses?: {Node: string, Cost: string, Remedy?: string}[]}} StackReport */
+/** @typedef {{Name: string, Version: number | null, Outcome: string, Commit: string, DeployedAt: string | null, Services: ServiceReport[], Certificates: import("./routes.js").Certificate[], Volumes: VolumeReport[], Mounts?: MountReport[], NodeLosses?: {Node: string, Cost: string, Remedy?: string, StandbyNode?: string, StandbyAt?: string}[]}} StackReport */
 /** @typedef {{Stacks: StackReport[], Problems: string[], Warnings?: string[]}} StatusReport */
 
 /** The watch stream omits versions, certificates and backups. */
@@ -159,6 +160,13 @@ function lossLines(report) {
 }
 
 /**
+ * Renders the node and the age of each standby of a stack's data.
+ * @param {StackReport | undefined} report
+ */
+const standbyLines = (report) => (report?.NodeLosses ?? []).flatMap(({ StandbyNode: node, StandbyAt: time }) =>
+  (time ? [element("div.backups", {}, `standby on ${node}: ${formatDuration(Date.parse(time), Date.now())} old`)] : []));
+
+/**
  * Shortens lines for a cell of the stack list.
  * @param {HTMLElement[]} lines
  */
@@ -198,7 +206,7 @@ export function stacks(main) {
         cell(versionLines(reports.get(name))),
         element(`span.badge.${tone}`, {}, label),
         cell(linkLines(reports.get(name), services)),
-        cell(backupLines(reports.get(name))),
+        [cell(backupLines(reports.get(name))), standbyLines(reports.get(name))].flat(),
       ), !swarm.status.lastUpdate ? "…" : query ? "No matching stacks." : "No stacks yet. Run `swarmlite deploy` in the directory of a Compose file.");
   }
   draw();
@@ -223,11 +231,11 @@ export function stack(main, name) {
   const [state, copyNote, panel] = [element("p"), element("p.quiet", { hidden: true }), element("div.panel")];
   const deploy = mayPlanStack(name) && element("button.main", { click: () => deployStack(name) }, "Deploy a new version");
   const versions = mayPlanStack(name) ? versionsSection(name) : undefined;
-  const [facts, notes, failure] = [element("dl"), statusNotes(), failureNotice(name)];
+  const [facts, notes, failure, backups] = [element("dl"), statusNotes(), failureNotice(name), backupsSection(name)];
   const release = element("div.panel.release", { hidden: true }, facts);
   let stats = NO_STATS;
   fill(main, element("div.top", {}, element("div", {}, element("h1", {}, name), state, copyNote), versions?.rollBackButton, deploy),
-    notes.problems, failure.view, release, view, notes.warnings, versions?.view, element("h2", {}, "Other resources"), panel);
+    notes.problems, failure.view, release, view, notes.warnings, backups.view, versions?.view, element("h2", {}, "Other resources"), panel);
 
   const ownServices = () => [...swarm.services.values()].filter((service) => service.Stack === name).sort((a, b) => compareNames(a.Name, b.Name));
 
@@ -245,6 +253,7 @@ export function stack(main, name) {
     release.hidden = !report;
     patch(facts, ...rows.flatMap(([label, lines]) => (lines.length ? [element("dt", {}, sentence(label)), element("dd", {}, lines)] : [])));
     notes.draw(status);
+    backups.setHasData(backupLines(report).length > 0);
     versions?.setRunning(report?.Version ?? null);
   });
   const stopStats = watchStats((found) => {
@@ -275,6 +284,7 @@ export function stack(main, name) {
     stopStats();
     stopStatus();
     failure.stop();
+    backups.stop();
     stopCopies();
     versions?.stop();
     stopRedrawing();

@@ -2,8 +2,10 @@
 // The volumes page: where each volume's data is, the state of its backups, and the progress of any move, backup or
 // restore.
 
+import { may } from "./access.js";
 import * as api from "./api.js";
 import { element, fill, list, row, table, withCode } from "./dom.js";
+import { retiredSection } from "./retired.js";
 import * as swarm from "./swarm.js";
 import { compareNames, formatBytes, formatDuration, formatShortTime } from "./words.js";
 
@@ -11,7 +13,7 @@ import { compareNames, formatBytes, formatDuration, formatShortTime } from "./wo
 /** @typedef {{Node: VolumeNode, Name: string, Size: number | null, Directory?: string, UsedUntil?: string, UniqueWrites?: boolean}} Copy */
 /** @typedef {{Health: string, NextAt: string | null, DueAt?: string, Error?: string, Last: {Time: string} | null}} Backup */
 /** @typedef {{Health: string, State?: string, Error?: string, Last: {Time: string, Duration: number, Check: string, Backup: {Size: number | null}} | null}} Drill */
-/** @typedef {{Kind: string, Phase: string, Target: VolumeNode | null, DoneBytes: number | null, TotalBytes: number | null, HoldsTasks: boolean, Outcome: string, Error?: string, LastFailure: {Error: string} | null}} Operation */
+/** @typedef {{ID: string, Kind: string, Phase: string, Target: VolumeNode | null, DoneBytes: number | null, TotalBytes: number | null, HoldsTasks: boolean, Outcome: string, Error?: string, Missing?: string[], StateError?: string, LastFailure: {Error: string} | null}} Operation */
 /** @typedef {{Name: string, Services: string[], Copies: Copy[], StaleCopies: Copy[], Originals?: Copy[], Anonymous?: {Service: string, Path: string}, Backup: Backup, Drill?: Drill, Operation: Operation | null, RecentOperations: Operation[]}} Volume */
 
 /** The page polls at this interval, because the watch stream omits operation progress and overdue backups. */
@@ -84,6 +86,11 @@ const operationName = ({ Kind: kind, Target: target }) => `${kind}${target ? ` t
 function operationCell({ Operation: operation, RecentOperations: [last] }) {
   // The error of a backup has its own column.
   if (!operation) return last?.Outcome === "failed" && last.Kind !== "backup" && element("div.bad", {}, withCode(`${operationName(last)} failed: ${last.Error}`));
+  return operationProgress(operation);
+}
+
+/** @param {Operation} operation one that has not ended */
+export function operationProgress(operation) {
   const { DoneBytes: done, TotalBytes: total, LastFailure: failure } = operation;
   const hasProgress = done !== null && total !== null && total > 0;
   return [
@@ -95,12 +102,17 @@ function operationCell({ Operation: operation, RecentOperations: [last] }) {
   ];
 }
 
-/** @param {HTMLElement} main */
-export function volumes(main) {
+/**
+ * Creates a section with a table of volumes, which refreshes until `stop` is called.
+ * @param {string} [nodeId] selects the volumes that are on this node or moving to it, and hides a section without any
+ */
+export function volumesSection(nodeId) {
   const [view, body] = table("Volumes", "Volume", "Node", "Size", "Services", "Last backup", "Stale copies", "Operation", "Last restore drill");
   const notice = element("p.notice", { hidden: true });
-  const help = element("p.quiet", {}, "To move, back up, restore or remove a volume, use ", element("code", {}, "swarmlite volume"), ".");
-  fill(main, element("h1", {}, "Volumes"), help, notice, view);
+  const section = element("section", { hidden: Boolean(nodeId) }, nodeId && element("h2", {}, "Volumes"), notice, view);
+  /** @param {Volume} volume */
+  const isSelected = ({ Copies: copies, StaleCopies: stale, Originals: originals = [], Operation: operation }) =>
+    !nodeId || operation?.Target?.ID === nodeId || [...copies, ...stale, ...originals].some((copy) => copy.Node.ID === nodeId);
 
   /** @type {Volume[] | undefined} */
   let all;
@@ -138,7 +150,8 @@ export function volumes(main) {
     list(body, rows, ({ name }) => name, ({ node }) => node.outerHTML, ({ node }) => node, "No service has used a named local volume yet.");
   }
   const stopRows = poll("", PAGE_INTERVAL_MS, (found) => {
-    all = found.sort((a, b) => compareNames(a.Name, b.Name));
+    all = found.filter(isSelected).sort((a, b) => compareNames(a.Name, b.Name));
+    section.hidden = Boolean(nodeId) && !all.length;
     notice.hidden = true;
     draw();
   }, (error) => {
@@ -149,8 +162,17 @@ export function volumes(main) {
     sizes = new Map(found.flatMap((volume) => [...volume.Copies, ...volume.StaleCopies]).map((copy) => [copyKey(copy), copy.Size]));
     draw();
   });
-  return () => {
+  const stop = () => {
     stopRows();
     stopSizes();
   };
+  return { view: section, stop };
+}
+
+/** @param {HTMLElement} main */
+export function volumes(main) {
+  const help = element("p.quiet", {}, "To move, back up, restore or remove a volume, use ", element("code", {}, "swarmlite volume"), ".");
+  const sections = [volumesSection(), ...(may("administer") ? [retiredSection()] : [])];
+  fill(main, element("h1", {}, "Volumes"), help, ...sections.map(({ view }) => view));
+  return () => sections.forEach(({ stop }) => stop());
 }

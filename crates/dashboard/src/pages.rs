@@ -42,6 +42,8 @@ const FILES: &[(&str, &str, &[u8])] = &[
     ("/secret.js", "text/javascript", include_bytes!("../pages/secret.js")),
     ("/versions.js", "text/javascript", include_bytes!("../pages/versions.js")),
     ("/events.js", "text/javascript", include_bytes!("../pages/events.js")),
+    ("/backups.js", "text/javascript", include_bytes!("../pages/backups.js")),
+    ("/retired.js", "text/javascript", include_bytes!("../pages/retired.js")),
 ];
 
 /// The headers of every response. The content security policy allows only the dashboard's own scripts, styles and

@@ -98,7 +98,7 @@ async fn stack_page_marks_the_running_version_and_offers_no_failed_one() -> Outc
     let browser = manager.open("stack/shop").await?;
     let good = "Roll back to the previous good version";
     browser.wait_for_text(&[good, "Restore version 3"]).await?;
-    let buttons = json!([good, "Deploy a new version", "Restore version 3", "Roll back to version 1"]);
+    let buttons = json!([good, "Deploy a new version", "Back up now", "Restore version 3", "Roll back to version 1"]);
     assert_eq!(browser.run_script(BUTTONS).await?, buttons);
     let script = "return [...document.querySelectorAll('.badge.running')].map(one => one.parentNode.firstChild.data)";
     assert_eq!(browser.run_script(script).await?, json!(["Version 3 "]));
