@@ -2,10 +2,11 @@
 // The pages for networks, secrets and configs. They show which services use each object. The contents of secrets and
 // configs are never shown.
 
-import { may } from "./access.js";
+import { may, mayPlanStack } from "./access.js";
 import * as api from "./api.js";
 import { element, fill, list, row, table } from "./dom.js";
-import { createSecretOrConfig } from "./secret.js";
+import { previewChange } from "./plan.js";
+import { createSecretOrConfig, replaceValue } from "./secret.js";
 import * as swarm from "./swarm.js";
 import { compareNames, formatTime } from "./words.js";
 
@@ -61,9 +62,20 @@ export function networks(main) {
   });
 }
 
+/**
+ * Renders the buttons of a secret or config. A limited user may use an object of another stack, but not change it.
+ * @param {{ID: string, Spec: {Name: string, Labels?: Record<string, string>}, kind: import("./secret.js").Kind}} item
+ */
+function actions({ ID: id, Spec: { Name: name, Labels: labels }, kind }) {
+  const stack = labels?.[api.STACK_LABEL];
+  return (stack ? mayPlanStack(stack) : may("administer")) && element("div.actions", {},
+    element("button", { click: () => replaceValue(kind, id, name) }, "Replace value"),
+    element("button.danger", { click: () => previewChange(`Remove ${name}`, { method: "DELETE", path: `/${kind}s/${id}` }) }, "Remove"));
+}
+
 /** @param {HTMLElement} main */
 export function secretsAndConfigs(main) {
-  const [view, body] = table("Secrets and configs", "Name", "Type", "Used by", "Created", "Updated");
+  const [view, body] = table("Secrets and configs", "Name", "Type", "Used by", "Created", "Updated", ...(may("plan") ? ["Actions"] : []));
   const title = element("div", {}, element("h1", {}, "Secrets and configs"), element("p.quiet", {}, "The dashboard never shows their contents."));
   fill(main, element("div.top", {}, title, may("plan") && [
     element("button", { click: () => createSecretOrConfig("config") }, "New config"),
@@ -86,6 +98,7 @@ export function secretsAndConfigs(main) {
       return users(item).length || setting ? [serviceLinks(users(item)), setting].flat() : element("span.quiet", {}, "none");
     };
     list(body, all, (item) => item.ID, (item) => JSON.stringify([item.Spec.Name, item.UpdatedAt, item.SwarmSetting, users(item).map((/** @type {any} */ service) => service.Spec.Name)]), (item) =>
-      row(item.Spec.Name, item.kind, usedBy(item), formatTime(item.CreatedAt), formatTime(item.UpdatedAt)), "No secrets or configs.");
+      row(item.Spec.Name, item.kind, usedBy(item), formatTime(item.CreatedAt), formatTime(item.UpdatedAt), ...(may("plan") ? [actions(item)] : [])),
+    "No secrets or configs.");
   });
 }
