@@ -35,6 +35,9 @@ export function mayPlanStack(stack) {
   return may("administer") || (may("plan") && (grant.Stacks ?? []).some(matches));
 }
 
+/** Whether the manager has reported the role. */
+export const isRoleKnown = () => grant !== UNKNOWN;
+
 /** Returns the user's name, role and stacks, such as `ann (deploy: shop, blog)`. */
 export function describeUser() {
   const { User: user = api.name(), Role: role, Stacks: stacks = [] } = grant;

@@ -45,10 +45,14 @@ export function reportNoAccess(reason) {
 /** The name of the signed-in user. */
 export const name = () => session?.Name ?? "";
 
+/** Whether the user has a session. */
+export const hasSession = () => session !== null;
+
 /** Tabs share the session over this channel, so that it is never written to disk. */
 const tabs = new BroadcastChannel(STORAGE_KEY);
 tabs.addEventListener("message", ({ data }) => {
   if (data === "who" && session) tabs.postMessage(session);
+  if (session && data.signOut === session.Word) endSession();
 });
 
 /**
@@ -78,16 +82,24 @@ function sessionFromOtherTab() {
 export async function signIn(token) {
   if (!token) session ??= await sessionFromOtherTab();
   if (!token && session) return sessionStorage.setItem(STORAGE_KEY, JSON.stringify(session));
+  if (/[^ -~]/.test(token)) throw new Error("This is not a login token: it has a character that no token has.");
   const response = await fetch("/enter", { method: "POST", headers: { authorization: `Bearer ${token}` } });
   if (!response.ok) throw await toApiError(response);
   session = await response.json();
   sessionStorage.setItem(STORAGE_KEY, JSON.stringify(session));
 }
 
-/** Discards the session. */
-export function signOut() {
+/** Discards the session, and tells the application shell. */
+function endSession() {
   session = null;
   sessionStorage.removeItem(STORAGE_KEY);
+  dispatchEvent(new Event("signed-out"));
+}
+
+/** Discards the session in all tabs that share it, because a reload would take it from any of them. */
+export function signOut() {
+  tabs.postMessage({ signOut: session?.Word });
+  endSession();
 }
 
 /** @param {Response} response */
@@ -121,10 +133,7 @@ export async function call(method, path, body, signal) {
   if (response.ok) return response;
   // The dashboard's own 401 has a `WWW-Authenticate` header. Any other 401, such as one from a registry, does not end
   // the session.
-  if (response.status === 401 && response.headers.has("www-authenticate")) {
-    signOut();
-    dispatchEvent(new Event("signed-out"));
-  }
+  if (response.status === 401 && response.headers.has("www-authenticate")) endSession();
   throw await toApiError(response);
 }
 

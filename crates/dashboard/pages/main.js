@@ -1,7 +1,7 @@
 // @ts-check
 // The application shell: sign-in, routing, keyboard shortcuts and the connection status.
 
-import { describeUser, may, watchRole } from "./access.js";
+import { describeUser, isRoleKnown, may, watchRole } from "./access.js";
 import { alerts, firingAlerts, subscribeToAlerts, watchAlerts } from "./alerts.js";
 import * as api from "./api.js";
 import { audit } from "./audit.js";
@@ -93,6 +93,7 @@ const navigationPages = () => PAGES.filter(([route, name]) => name && isAllowed(
 
 /** @type {Page} */
 function notAllowed(parent) {
+  if (!isRoleKnown()) return fill(parent, element("p.quiet", {}, "Waiting for the manager to report your role…"));
   fill(parent, element("h1", {}, "Your role does not allow this page"),
     element("p", {}, `You are signed in as ${describeUser()}. An administrator can change your rights with `, element("code", {}, "swarmlite access grant"), "."));
 }
@@ -113,7 +114,7 @@ function showPage() {
     element("a", { href: `#/${to}`, "aria-current": to === active && "page" },
       svg("svg", { viewBox: "0 0 16 16", "aria-hidden": "true" }, svg("path", { d: ICONS[to] })), name),
   );
-  fill(navigation, ...links);
+  fill(navigation, ...links, element("button", { click: api.signOut }, "Sign out"));
   menuButton.setAttribute("aria-expanded", "false");
   drawAlertCount();
   fill(main);
@@ -157,6 +158,8 @@ function stopSession() {
  */
 function showSignInForm(reason) {
   stopSession();
+  // A form may hold a secret's value.
+  removeDialogs();
   const tokenInput = /** @type {HTMLInputElement} */ (element("input", { type: "password", autocomplete: "current-password", required: true, name: "login" }));
   const errorText = element("p.bad", { role: "alert" }, withCode(reason ?? ""));
   /** @param {Event} event */

@@ -116,8 +116,8 @@ export async function confirmPlan(title, prepare, callbacks = {}) {
         callbacks.done?.();
       } catch (error) {
         const failure = error instanceof api.ApiError ? error : new Error(OUTCOME_UNKNOWN);
-        // Report the failure even if the user has closed the dialog or left the page.
-        if (!modal.open || !modal.isConnected) return showError(title, failure, callbacks.back);
+        // Report the failure even if the user has closed the dialog or left the page. The form ends with the session.
+        if (!modal.open || !modal.isConnected) return showError(title, failure, api.hasSession() ? callbacks.back : undefined);
         isSubmitted = false;
         fill(inner, errorMessage(failure));
       }

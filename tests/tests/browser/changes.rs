@@ -135,11 +135,9 @@ async fn update_resolves_the_tag_to_its_current_digest() -> Outcome<()> {
     assert!(sent.contains("\"my/private:1\""), "{sent}");
     // The registry's 401 must not end the dashboard session.
     browser.click("Back").await?;
+    browser.wait_for_text(&["Preview changes"]).await?;
     manager.revoke();
-    browser.click("Preview changes").await?;
-    browser.wait_for_text(&["sign in again"]).await?;
-    browser.click("Back").await?;
-    browser.click("Cancel").await?;
+    // The page's next poll learns of that, and closes the form.
     browser.wait_for_text(&["Your session has ended."]).await?;
     browser.close().await
 }
