@@ -11,7 +11,11 @@ import { pairEditor } from "./pairs.js";
 import { previewChange, showCustomForm, showError, simulateFailure } from "./plan.js";
 import { NO_STATS, RESOURCES, meter, watchStats } from "./stats.js";
 import * as swarm from "./swarm.js";
+import { volumesSection } from "./volumes.js";
 import { plural, withoutDigest, compareNames, formatBytes, formatTime, taskTone, formatShortTime } from "./words.js";
+
+/** The watch stream omits a node's labels and other details. */
+const DETAILS_INTERVAL_MS = 2000;
 
 /**
  * Renders the used and reserved amounts of a node's CPU, memory and disk.
@@ -72,17 +76,17 @@ export function nodes(main) {
  */
 export function node(main, id) {
   const [tasks, body] = table("Tasks on this node", "Task", "State", "Since", "Image");
-  const history = historySection([element("h2", {}, "Tasks"), tasks], "node", id);
+  const volumes = volumesSection(id);
+  const history = historySection([element("h2", {}, "Tasks"), tasks, volumes.view], "node", id);
   const page = detailPage(main, history.view);
   const stopStats = watchStats((stats) => page.usage(stats.nodes.get(id)));
-  let isClosed = false;
 
   function draw() {
     const summary = swarm.nodes.get(id);
     if (!summary) return page.notFound("node");
     const [label, toneClass] = nodeState(summary);
     const state = element(`span.${toneClass}`, {}, label, summary.DownSince ? ` since ${formatShortTime(summary.DownSince)}` : "", summary.Message && withCode(`: ${summary.Message}`));
-    page.head(summary.Name, [state], JSON.stringify([summary.Role, summary.Availability, summary.State]), () => (may("administer") ? actions(summary, drawDetails) : []));
+    page.head(summary.Name, [state], JSON.stringify([summary.Role, summary.Availability, summary.State]), () => (may("administer") ? actions(summary) : []));
     const nodeTasks = [...swarm.tasks.values()].filter((task) => task.Node === id).sort((a, b) => compareNames(swarm.taskName(a), swarm.taskName(b)));
     list(body, nodeTasks, (task) => task.ID, (task) => JSON.stringify([task, swarm.taskState(task)]), (task) => {
       const taskState = swarm.taskState(task);
@@ -95,8 +99,7 @@ export function node(main, id) {
     }, "No tasks on this node.");
   }
 
-  const drawDetails = () => api.get(`/nodes/${id}?stale=1`).then((found) => {
-    if (isClosed) return;
+  const stopDetails = api.poll(`/nodes/${id}?stale=1`, DETAILS_INTERVAL_MS, (found) => {
     const { Description: description, Spec, Status } = found;
     /** @param {Record<string, string> | undefined} labels */
     const labels = (labels) => Object.entries(labels ?? {}).map(([name, value]) => `${name}=${value}`).join(", ");
@@ -108,12 +111,12 @@ export function node(main, id) {
       ["Joined", formatTime(found.CreatedAt)],
       ["Certificate", certificate(swarm.nodes.get(id))],
     ]);
-  }, () => {});
-  drawDetails();
+  });
   draw();
   const unsubscribe = swarm.subscribe(draw);
   return () => {
-    isClosed = true;
+    stopDetails();
+    volumes.stop();
     history.stop();
     stopStats();
     unsubscribe();
@@ -124,11 +127,8 @@ export function node(main, id) {
 const certificate = (summary) =>
   summary?.CertificateEnds && element(`span${(summary.CertificateIsOld ?? Infinity) < Date.now() ? ".bad" : ""}`, {}, `valid until ${formatTime(summary.CertificateEnds)}`);
 
-/**
- * @param {swarm.SwarmNode} summary
- * @param {() => void} done
- */
-async function editLabels({ ID: id, Name: name }, done) {
+/** @param {swarm.SwarmNode} summary */
+async function editLabels({ ID: id, Name: name }) {
   const title = `Edit the labels of ${name}`;
   const original = await api.get(`/nodes/${id}`).then((found) => found.Spec.Labels ?? {}, (error) => showError(title, error));
   if (!original) return;
@@ -145,14 +145,11 @@ async function editLabels({ ID: id, Name: name }, done) {
     }
     return { method: "POST", path: `/nodes/${id}/update?version=${version.Index}`, body: { ...spec, Labels: Object.fromEntries(pairs) } };
   }
-  showCustomForm(title, [editor.view], (back) => previewChange(`Update ${name}`, updateRequest(), { back, done }));
+  showCustomForm(title, [editor.view], (back) => previewChange(`Update ${name}`, updateRequest(), { back }));
 }
 
-/**
- * @param {swarm.SwarmNode} summary
- * @param {() => void} onLabelsChanged
- */
-function actions(summary, onLabelsChanged) {
+/** @param {swarm.SwarmNode} summary */
+function actions(summary) {
   const { ID: id, Name: name } = summary;
   /** @param {Record<string, string>} change */
   const updateRequest = async (change) => {
@@ -165,17 +162,21 @@ function actions(summary, onLabelsChanged) {
    * @param {Record<string, string>} change
    */
   const button = (label, title, change) => element("button", { click: () => previewChange(title, updateRequest(change)) }, label);
+  const demoteRequest = async () => {
+    const [request, info] = await Promise.all([updateRequest({ Role: "worker" }), api.get("/info")]);
+    const warning = `${name} serves this dashboard, which stops working when it is a worker. Open the dashboard of another manager then.`;
+    return { ...request, notes: info.Swarm.NodeID === id ? [warning] : [] };
+  };
   const remove = () =>
     previewChange(`Remove ${name}`, { method: "DELETE", path: `/nodes/${id}` }, { done: () => (location.hash = "#/nodes") });
   return [
     element("button", { click: () => simulateFailure(summary) }, "Simulate failure"),
-    element("button", { click: () => editLabels(summary, onLabelsChanged) }, "Edit labels"),
-    summary.Availability === "active"
-      ? button("Drain", `Drain ${name}`, { Availability: "drain" })
-      : button("Activate", `Activate ${name}`, { Availability: "active" }),
+    element("button", { click: () => editLabels(summary) }, "Edit labels"),
+    summary.Availability !== "drain" && button("Drain", `Drain ${name}`, { Availability: "drain" }),
+    summary.Availability !== "active" && button("Activate", `Activate ${name}`, { Availability: "active" }),
     summary.Role === "worker"
       ? button("Promote", `Promote ${name} to manager`, { Role: "manager" })
-      : button("Demote", `Demote ${name} to worker`, { Role: "worker" }),
+      : element("button", { click: () => previewChange(`Demote ${name} to worker`, demoteRequest()) }, "Demote"),
     summary.State === "down" && element("button.danger", { click: remove }, "Remove"),
   ];
 }

@@ -3,9 +3,9 @@
 
 import { may } from "./access.js";
 import * as api from "./api.js";
-import { element, fill, labeled, screenReaderText, withCode } from "./dom.js";
+import { element, fill, labeled, row, screenReaderText, table, withCode } from "./dom.js";
 import * as swarm from "./swarm.js";
-import { formatDuration, plural, hue, compareNames } from "./words.js";
+import { formatBytes, formatDuration, plural, hue, compareNames } from "./words.js";
 
 /** Shown if the connection fails after the user has confirmed a change. */
 const OUTCOME_UNKNOWN = "The connection was lost, so the change may or may not have been applied. Check before you try again.";
@@ -175,10 +175,13 @@ function renderPlan(plan) {
   const alreadyPending = new Set([...swarm.tasks.values()].filter((task) => !task.Node).map(swarm.taskName));
   const unschedulable = plan.Unplaced.map((/** @type {any} */ task) => ({ ...task, name: `${task.Service}${task.Slot ? `.${task.Slot}` : ""}` }))
     .filter((/** @type {any} */ task) => !alreadyPending.has(task.name));
+  const moves = plan.VolumeMoves ?? [];
+  const warnings = new Set([...(plan.Warnings ?? []), ...moves.flatMap((/** @type {any} */ move) => move.Problems ?? [])]);
   return [
+    ...[...warnings].map((text) => element("div.notice", {}, withCode(text))),
     plan.Objects.length > 0 && element("div.changes.mono", {}, plan.Objects.map((/** @type {string} */ text) => element("p", {}, text))),
     ...plan.Services.map(renderAvailability),
-    ...(plan.Warnings ?? []).map((/** @type {string} */ text) => element("div.notice", {}, withCode(text))),
+    moves.length > 0 && renderVolumeMoves(moves),
     unschedulable.length > 0 && element("div.notice", {},
       element("p", {}, `${plural(unschedulable.length, "task")} would stay pending:`),
       element("ul", {}, unschedulable.slice(0, 8).map((/** @type {any} */ task) => element("li", {}, withCode(`${task.name}: ${task.Reason}`))))),
@@ -186,6 +189,18 @@ function renderPlan(plan) {
     plan.Steps.length > 0 && element("details", {}, element("summary", {}, plural(plan.Steps.length, "step")), element("ol.steps", {}, plan.Steps.slice(0, 200).map(step))),
     ...plan.Notes.map((/** @type {string} */ text) => element("p.quiet", {}, withCode(text))),
   ];
+}
+
+/** @param {any[]} moves */
+function renderVolumeMoves(moves) {
+  const [view, body] = table("Volumes that move", "Volume", "Node", "To copy", "Free on target", "Downtime");
+  /** @param {number | null} bytes */
+  const size = (bytes) => (bytes === null ? "unknown" : formatBytes(bytes));
+  fill(body, ...moves.map(({ Volumes: volumes, Source: source, Target: target, Bytes: bytes, FreeBytes: free, Downtime: nanos, Services: services }) => {
+    const downtime = nanos === null ? "unknown" : `about ${formatDuration(0, Math.ceil(nanos / 1e9) * 1000)} for ${services.join(", ")}`;
+    return row(volumes.join(", "), `${source.Hostname} → ${target.Hostname}`, size(bytes), size(free), services.length ? downtime : "none");
+  }));
+  return view;
 }
 
 /** @param {any} service */
