@@ -2,7 +2,7 @@
 // The audit page: who changed which object, when, from where and with what result.
 
 import * as api from "./api.js";
-import { element, fill, labeled, list, row, table, withCode } from "./dom.js";
+import { VERBATIM, element, fill, labeled, list, row, search, table, withCode } from "./dom.js";
 import { formatTime, plural } from "./words.js";
 
 /** @typedef {{Time: string, User: string, From: string, Node: string, Action: string, Object: string, Stack: string, Result: string, Detail: string, Omitted?: number}} AuditRecord */
@@ -36,18 +36,26 @@ const entryRow = (entry) => row(
 export function audit(main) {
   const [view, body] = table("Audit log", "Time", "User", "Action", "Object", "Result", "Detail");
   view.classList.add("audit");
+  const saved = new URLSearchParams(location.hash.split("?")[1]);
+  const searchField = search("Search these entries", () => {
+    saveFilters();
+    draw(loaded);
+  });
+  searchField.value = saved.get("search") ?? "";
+  /** @type {AuditRecord[]} */
+  let loaded = [];
   const inputs = ["user", "stack"].map((name) =>
-    /** @type {HTMLInputElement} */ (element("input", { name, placeholder: "all", autocomplete: "off", autocapitalize: "off", spellcheck: "false", "data-search": name === "user" })));
+    /** @type {HTMLInputElement} */ (element("input", { ...VERBATIM, name, placeholder: "all", value: saved.get(name) })));
   const buttons = PERIODS.map(([label, hours]) => element("button", { type: "button", click: () => load(hours) }, label));
-  const limit = element("p.quiet", { hidden: true }, `Only the latest ${MAX_ENTRIES} matching entries are shown. To see more, use the filters or `,
+  const limit = element("p.quiet", { hidden: true }, `Only the latest ${MAX_ENTRIES} matching entries are shown and searched. To see more, use the filters or `,
     element("code", {}, "swarmlite audit"), ".");
-  let [periodHours, stopPolling] = [0, () => {}];
+  let [periodHours, stopPolling] = [PERIODS.find(([, hours]) => String(hours) === saved.get("hours"))?.[1] ?? 0, () => {}];
   /** @param {Event} event */
   const submit = (event) => {
     event.preventDefault();
     load(periodHours);
   };
-  fill(main, element("h1", {}, "Audit log"),
+  fill(main, element("div.top", {}, element("h1", {}, "Audit log"), searchField),
     element("form.filters", { submit }, labeled("User", inputs[0]), labeled("Stack", inputs[1]), element("button", {}, "Filter"),
       element("div.segments", { role: "group", "aria-label": "Period" }, buttons)),
     limit, view);
@@ -57,13 +65,24 @@ export function audit(main) {
    * @param {string} [emptyText]
    */
   function draw(entries, emptyText = "No matching entries.") {
+    loaded = entries;
     limit.hidden = entries.length < MAX_ENTRIES;
-    list(body, entries.reverse().entries(), ([at]) => String(at), ([, entry]) => JSON.stringify(entry), ([, entry]) => entryRow(entry), emptyText);
+    const query = searchField.value.trim().toLowerCase();
+    const found = entries.filter((entry) => [entry.User, entry.Action, entry.Object, entry.Stack, entry.Detail].join("\n").toLowerCase().includes(query));
+    list(body, found.reverse().entries(), ([at]) => String(at), ([, entry]) => JSON.stringify(entry), ([, entry]) => entryRow(entry), emptyText);
+  }
+
+  /** Keeps the filters in the URL, for a reload or a link. */
+  function saveFilters() {
+    const filters = [...inputs.map(({ name, value }) => [name, value]), ["search", searchField.value], ["hours", periodHours ? String(periodHours) : ""]];
+    const query = String(new URLSearchParams(filters.filter(([, value]) => value)));
+    history.replaceState(null, "", `#/audit${query && `?${query}`}`);
   }
 
   /** @param {number} hours */
   function load(hours) {
     periodHours = hours;
+    saveFilters();
     buttons.forEach((button, at) => button.setAttribute("aria-pressed", String(PERIODS[at][1] === hours)));
     const query = new URLSearchParams({ stale: "1", tail: String(MAX_ENTRIES) });
     for (const { name, value } of inputs) if (value.trim()) query.set(name, value.trim());

@@ -41,9 +41,14 @@ export function detailPage(main, ...sections) {
       const visible = rows.filter(([, value]) => value);
       patch(panel, element("dl", {}, visible.flatMap(([name, value]) => [element("dt", {}, name), element("dd", {}, value)])));
     },
-    /** @param {"node" | "service"} kind */
-    notFound(kind) {
-      if (swarm.status.lastUpdate) fill(main, element("h1", {}, `This ${kind} no longer exists`), element("a.button", { href: `#/${kind}s` }, `All ${kind}s`));
+    /**
+     * @param {"node" | "service"} kind
+     * @param {string} id if this is an object's name instead, that object's page opens
+     */
+    notFound(kind, id) {
+      const named = [...(kind === "node" ? swarm.nodes : swarm.services).values()].find(({ Name }) => Name === id);
+      if (named) location.replace(`#/${kind}/${named.ID}`);
+      else if (swarm.status.lastUpdate) fill(main, element("h1", {}, `There is no such ${kind}`), element("a.button", { href: `#/${kind}s` }, `All ${kind}s`));
     },
   };
 }

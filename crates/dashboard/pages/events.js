@@ -39,7 +39,10 @@ export function events(main) {
   const controller = new AbortController();
   const [eventTable, body] = table("Events", "Time", "Event", "Actor");
   const [searchField, applyFilter] = lineFilter("Search events", body);
-  fill(main, element("div.top", {}, element("h1", {}, "Events"), searchField), eventTable);
+  const empty = element("p.empty", {}, "No matching events.");
+  fill(main, element("div.top", {}, element("h1", {}, "Events"), searchField), eventTable, empty);
+  const drawEmpty = () => (empty.hidden = Boolean(body.querySelector("tr:not([hidden])")));
+  searchField.addEventListener("input", drawEmpty);
   let last = 0;
   api.reconnectLoop(controller.signal, async (signal) => {
     // After a reconnect, the server resends the events whose timestamp equals `since`. The loop skips these duplicates
@@ -57,6 +60,7 @@ export function events(main) {
       applyFilter(line);
       body.prepend(line);
       while (body.childElementCount > MAX_EVENTS) body.lastElementChild?.remove();
+      drawEmpty();
     }
   }).catch((error) => eventTable.before(element("p.notice", { role: "alert" }, withCode(error.message))));
   return () => controller.abort();

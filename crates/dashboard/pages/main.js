@@ -102,9 +102,21 @@ function removeDialogs() {
   document.querySelectorAll("dialog").forEach((dialog) => dialog.remove());
 }
 
+/**
+ * Decodes a part of the URL. Returns malformed text as it is.
+ * @param {string} text
+ */
+function decode(text) {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text;
+  }
+}
+
 /** Renders the page that the URL selects. */
 function showPage() {
-  const [first = "", ...rest] = location.hash.replace(/^#\/?/, "").split("/");
+  const [first = "", ...rest] = location.hash.replace(/^#\/?/, "").split("?")[0].split("/");
   // Any other address, including `#/stacks`, shows the home page.
   const found = PAGES.find(([route]) => route === first) ?? PAGES[0];
   const [route, title, page] = found;
@@ -118,8 +130,8 @@ function showPage() {
   menuButton.setAttribute("aria-expanded", "false");
   drawAlertCount();
   fill(main);
-  document.title = `${title || decodeURIComponent(rest[0] ?? "")} · Swarmlite`;
-  const id = decodeURIComponent(rest.join("/"));
+  document.title = `${title || decode(rest[0] ?? "")} · Swarmlite`;
+  const id = decode(rest.join("/"));
   closePage = (isAllowed(route, id.split("/")) ? page : notAllowed)(main, id);
 }
 

@@ -83,7 +83,7 @@ export function node(main, id) {
 
   function draw() {
     const summary = swarm.nodes.get(id);
-    if (!summary) return page.notFound("node");
+    if (!summary) return page.notFound("node", id);
     const [label, toneClass] = nodeState(summary);
     const state = element(`span.${toneClass}`, {}, label, summary.DownSince ? ` since ${formatShortTime(summary.DownSince)}` : "", summary.Message && withCode(`: ${summary.Message}`));
     page.head(summary.Name, [state], JSON.stringify([summary.Role, summary.Availability, summary.State]), () => (may("administer") ? actions(summary) : []));
@@ -136,8 +136,6 @@ async function editLabels({ ID: id, Name: name }) {
 
   async function updateRequest() {
     const pairs = editor.read();
-    const repeated = pairs.find(([key], at) => pairs.findIndex(([other]) => other === key) < at);
-    if (repeated) throw new Error(`The label ${repeated[0]} is listed twice. Remove one.`);
     // Read the node again, because a change of its status also changes its version.
     const { Spec: spec, Version: version } = await api.get(`/nodes/${id}`);
     if (JSON.stringify(spec.Labels ?? {}) !== JSON.stringify(original)) {

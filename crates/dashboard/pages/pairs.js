@@ -6,7 +6,7 @@ import { VERBATIM, element } from "./dom.js";
 /** @typedef {[string, string | undefined]} Pair a name and its value, if it has one */
 
 /**
- * Creates the editor. `read` returns untouched pairs with their exact values.
+ * Creates the editor. `read` returns untouched pairs with their exact values, and throws if a name is repeated.
  * @param {string} legend
  * @param {string} noun the word for one pair
  * @param {Pair[]} pairs
@@ -40,6 +40,11 @@ export function pairEditor(legend, noun, pairs) {
   }
   const addButton = element("button", { type: "button", click: () => addRow(["", ""]).focus() }, `Add ${noun}`);
   pairs.forEach(addRow);
-  const read = () => [...readers.values()].map((readRow) => readRow());
+  function read() {
+    const all = [...readers.values()].map((readRow) => readRow());
+    const repeated = all.find(([key], at) => all.findIndex(([other]) => other === key) < at);
+    if (repeated) throw new Error(`The ${noun} ${repeated[0]} is listed twice. Remove one.`);
+    return all;
+  }
   return { view: element("fieldset", {}, element("legend", {}, legend), rows, addButton), read };
 }

@@ -61,8 +61,18 @@ export function showCustomForm(title, fields, onSubmit) {
     modal.close();
     onSubmit(() => show(modal));
   };
-  const modal = dialog(title, element("form", { submit }, fields,
+  const question = element("p.notice", { role: "alert", hidden: true }, "Discard your input? Press Esc again to close this form.");
+  let hasInput = false;
+  const input = () => (hasInput = question.hidden = true);
+  const modal = dialog(title, element("form", { submit, input }, fields, question,
     element("div.actions", {}, element("button", { type: "button", click: () => modal.close() }, "Cancel"), element("button.main", {}, "Preview changes"))));
+  modal.addEventListener("cancel", (event) => {
+    // A file field's own `cancel` event also arrives here.
+    if (event.target !== modal || !hasInput || !question.hidden) return;
+    event.preventDefault();
+    question.hidden = false;
+    question.scrollIntoView({ block: "center" });
+  });
 }
 
 /**

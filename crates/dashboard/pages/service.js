@@ -53,7 +53,7 @@ export function service(main, id) {
 
   function draw() {
     const summary = swarm.services.get(id);
-    if (!summary) return page.notFound("service");
+    if (!summary) return page.notFound("service", id);
     const { label, tone } = swarm.serviceStatus(summary);
     const status = [element(`span.badge.${tone}`, {}, label), " ", !summary.Stopped && summary.Update && element(`span.badge.${updateTone(summary.Update)}`, {}, updateLabel(summary.Update))];
     page.head(summary.Name, status, `${summary.Mode} ${summary.Stopped}`, () => [

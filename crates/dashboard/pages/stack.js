@@ -242,7 +242,7 @@ export function stack(main, name) {
   function draw() {
     const stackServices = ownServices();
     const { label, tone } = stackStatus(stackServices);
-    fill(state, `Stack of ${plural(stackServices.length, "service")} · `, element(`span.${tone}`, {}, label));
+    fill(state, `Stack of ${plural(stackServices.length, "service")}`, ...(stackServices.length ? [" · ", element(`span.${tone}`, {}, label)] : []));
     drawRows(stackServices, stats, swarm.status.lastUpdate ? "This stack has no services." : "…");
   }
   draw();

@@ -10,6 +10,8 @@ import { plural } from "./words.js";
 
 /** A healthy manager sends an update at least this often (docs/reference/api.md). */
 const STALE_AFTER_MS = 10_000;
+/** The number of services that a summary names for each health. */
+const MAX_NAMES = 3;
 
 /** @type {Record<string, string>} the CSS class for each health of a service */
 const HEALTH_TONES = { healthy: "good", completed: "good", degraded: "busy", starting: "busy", down: "bad", failed: "bad", inactive: "quiet" };
@@ -86,13 +88,14 @@ export function serviceStatus(service) {
 }
 
 /**
- * Counts the services that do not work fully, by health, most serious first.
+ * Counts the services that do not work fully, by health, most serious first, and names the first few.
  * @param {Service[]} all
  * @returns {{label: string, tone: string}[]}
  */
 export const unhealthyCounts = (all) => ["down", "failed", "degraded", "starting"].flatMap((health) => {
-  const count = all.filter((service) => service.Health === health).length;
-  return count ? [{ label: `${plural(count, "service")} ${health}`, tone: HEALTH_TONES[health] }] : [];
+  const names = all.filter((service) => service.Health === health).map((service) => service.Name);
+  const shown = names.length > MAX_NAMES ? [...names.slice(0, MAX_NAMES), "…"] : names;
+  return names.length ? [{ label: `${plural(names.length, "service")} ${health} (${shown.join(", ")})`, tone: HEALTH_TONES[health] }] : [];
 });
 
 /** @param {Service} job */

@@ -24,6 +24,9 @@ const FAILED_OUTCOMES = ["failed", "rolling-back", "rolled-back"];
 const hasFailed = (outcome = "") => FAILED_OUTCOMES.includes(outcome);
 
 /** @param {string} [outcome] */
+const isRestorable = (outcome) => !hasFailed(outcome) && outcome !== "in-progress";
+
+/** @param {string} [outcome] */
 export const outcomeBadge = (outcome) => outcome && element(`span.badge.${OUTCOME_TONES[outcome] ?? "quiet"}`, {}, outcome.replace("-", " "));
 
 /** @param {string} commit a Git hash, which may end with `-dirty` */
@@ -157,7 +160,7 @@ export function versionsSection(stack) {
           element("div", {}, summary),
           cause && element("div", {}, withCode(cause)),
           element("div.quiet", {}, [time && formatTime(time), user, commit && `commit ${shortCommit(commit)}`].filter(Boolean).join(" · "))),
-        !hasFailed(outcome) && outcome !== "in-progress" &&
+        isRestorable(outcome) &&
           element("button", { click: () => rollBackStack(stack, number, refresh) }, `${isRunning ? "Restore" : "Roll back to"} version ${number}`)),
       hasFailed(outcome) && failureDisclosure(stack, number),
       changes.length > 0 && element("details", { open: isLatest }, element("summary", {}, caption),
@@ -169,7 +172,7 @@ export function versionsSection(stack) {
     const [latest] = versions;
     list(entries, versions, (one) => String(one.Version), (one) => JSON.stringify([one, one === latest, one.Version === running]), (one) => render(one, one === latest),
       "No versions are recorded. The dashboard, `swarmlite deploy` and `swarmlite stack deploy` record them, but `docker stack deploy` does not.");
-    rollBackButton.hidden = !isManaged || versions.length < 2;
+    rollBackButton.hidden = !isManaged || !versions.some((one) => one.Version !== running && isRestorable(one.Outcome));
     patch(rollBackButton, new Text(`Roll back to ${goodVersion()}`));
   }
 
