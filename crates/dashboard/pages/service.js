@@ -14,7 +14,7 @@ import { pin } from "./pin.js";
 import { confirmPlan, planChange, showForm, previewChange } from "./plan.js";
 import { usageCells, watchStats } from "./stats.js";
 import * as swarm from "./swarm.js";
-import { rollBackService } from "./versions.js";
+import { logExcerpt, rollBackService } from "./versions.js";
 import { withoutDigest, compareNames, formatTime, taskTone, updateLabel, updateTone, formatShortTime, sentence } from "./words.js";
 
 /** The minimum interval between requests for the service's details. */
@@ -40,7 +40,8 @@ export function service(main, id) {
   });
   const autoscaling = element("section.panel", { hidden: true });
   const history = historySection([element("h2", {}, "Tasks"), slots], "service", id);
-  const page = detailPage(main, canary.view, autoscaling, history.view);
+  const failure = element("section.panel.failed-release", { hidden: true });
+  const page = detailPage(main, failure, canary.view, autoscaling, history.view);
   const stopStats = watchStats((stats) => {
     const load = stats.services.get(id);
     page.usage(load);
@@ -74,7 +75,7 @@ export function service(main, id) {
         const [found, tasks, reasons] = await Promise.all([
           api.get(`/services/${id}?stale=1`),
           api.get(`/tasks?stale=1&${api.filterQuery({ service: [id] })}`),
-          api.get(`/swarmlite/services/${id}/why?stale=1`),
+          api.get(`/swarmlite/services/${id}/why?stale=1&logs=1`),
         ]);
         if (isClosed) return;
         [spec, allTasks] = [found, tasks];
@@ -82,6 +83,7 @@ export function service(main, id) {
         const lines = splitDiagnosis(reasons, found.UpdateStatus);
         drawAutoscaling(lines.autoscaling);
         drawDiagnosis({ ...reasons, Lines: lines.general });
+        drawFailure(reasons, found.UpdateStatus?.State);
         drawDetails(found);
       } catch (error) {
         if (!isClosed && swarm.services.has(id)) fill(page.notice, element("p.bad", {}, withCode(String(/** @type {Error} */ (error).message))));
@@ -160,6 +162,21 @@ export function service(main, id) {
       tasks.map(({ name, more, line, rejected }) => element("li", {}, `${name}${more ? ` and ${more} more` : ""}: `, withCode(line),
         rejected.length > 0 && element("ul", {}, rejected.slice(0, 12).map((node) => element("li", {}, `${node.Hostname}: `, withCode(node.Reason))))))));
     if (page.notice.textContent !== notice.textContent) fill(page.notice, notice);
+  }
+
+  /**
+   * Shows the task that failed last, while a task has a problem or after an update that did not complete.
+   * @param {{Tasks: unknown[], LastFailure?: {TaskID: string, Lines: string[]}}} reasons
+   * @param {string} [update] the state of the last update
+   */
+  function drawFailure({ Tasks: problems, LastFailure: output }, update = "") {
+    const [task] = allTasks.filter(({ Status }) => ["failed", "rejected"].includes(Status.State))
+      .sort((a, b) => Date.parse(b.Status.Timestamp) - Date.parse(a.Status.Timestamp));
+    failure.hidden = !task || !(problems.length || /rollback|paused/.test(update));
+    if (failure.hidden) return;
+    patch(failure, element("div.heading", {}, element("h2", {}, "Last failed task")),
+      element("p", {}, `${formatShortTime(task.Status.Timestamp)}, ${withoutDigest(task.Spec.ContainerSpec?.Image ?? "")}: `, element("span.bad", {}, withCode(task.Status.Err ?? task.Status.State))),
+      logExcerpt(spec.Spec.Name, output?.TaskID === task.ID ? output?.Lines : []));
   }
 
   /** @param {any} found */

@@ -72,16 +72,23 @@ export function rollBackService(stack, title, request, isCanary = false) {
 const deploymentPath = (stack) => `/swarmlite/stacks/${encodeURIComponent(stack)}/deployment?stale=1`;
 
 /**
+ * Renders the last log lines of a failed task.
+ * @param {string} service
+ * @param {string[]} [lines]
+ */
+export const logExcerpt = (service, lines = []) => (lines.length
+  ? element("div.output.excerpt", { tabindex: 0, role: "group", "aria-label": `Last log lines of ${service}` }, lines.map((line) => element("div", {}, line)))
+  : element("p.quiet", {}, may("readLogs") ? "No log lines were recorded." : "Your role does not allow reading its log lines."));
+
+/**
  * Renders why a deployment failed, with the last log lines of each service, and what its rollback left in place.
  * @param {Deployment} deployment
  */
 function failureDetails({ Failures: failures, Kept: kept = [] }) {
   return [
-    ...failures.flatMap(({ Service: service, Cause: cause, Lines: lines = [] }) => [
+    ...failures.flatMap(({ Service: service, Cause: cause, Lines: lines }) => [
       element("p", {}, !cause.includes(service) && `${service}: `, withCode(cause)),
-      lines.length
-        ? element("div.output.excerpt", { tabindex: 0, role: "group", "aria-label": `Last log lines of ${service}` }, lines.map((line) => element("div", {}, line)))
-        : element("p.quiet", {}, may("readLogs") ? "No log lines were recorded." : "Your role does not allow reading its log lines."),
+      logExcerpt(service, lines),
     ]),
     ...kept.map(({ Name: name, Reason: reason }) => element("p", {}, `${name} was not rolled back: `, withCode(reason))),
   ];
