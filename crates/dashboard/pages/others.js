@@ -63,6 +63,12 @@ export function networks(main) {
 }
 
 /**
+ * Whether an object is the config that stores a stack's versions (docs/reference/services.md).
+ * @param {{Spec: {Name: string, Labels?: Record<string, string>}, kind: string}} item
+ */
+const isHistory = ({ Spec: spec, kind }) => kind === "config" && spec.Name === `swarmlite.stack.${spec.Labels?.[api.STACK_LABEL]}`;
+
+/**
  * Renders the buttons of a secret or config. A limited user may use an object of another stack, but not change it.
  * @param {{ID: string, Spec: {Name: string, Labels?: Record<string, string>}, kind: import("./secret.js").Kind}} item
  */
@@ -94,11 +100,12 @@ export function secretsAndConfigs(main) {
       });
     /** @param {any} item */
     const usedBy = (item) => {
+      if (isHistory(item)) return "the stack's history";
       const setting = item.SwarmSetting && element("div", {}, "the swarm's setting ", element("code", {}, item.SwarmSetting));
       return users(item).length || setting ? [serviceLinks(users(item)), setting].flat() : element("span.quiet", {}, "none");
     };
     list(body, all, (item) => item.ID, (item) => JSON.stringify([item.Spec.Name, item.UpdatedAt, item.SwarmSetting, users(item).map((/** @type {any} */ service) => service.Spec.Name)]), (item) =>
-      row(item.Spec.Name, item.kind, usedBy(item), formatTime(item.CreatedAt), formatTime(item.UpdatedAt), ...(may("plan") ? [actions(item)] : [])),
+      row(item.Spec.Name, item.kind, usedBy(item), formatTime(item.CreatedAt), formatTime(item.UpdatedAt), ...(may("plan") ? [!isHistory(item) && actions(item)] : [])),
     "No secrets or configs.");
   });
 }
