@@ -149,22 +149,26 @@ export function volumesSection(nodeId) {
     const rows = all.map((volume) => ({ name: volume.Name, node: render(volume) }));
     list(body, rows, ({ name }) => name, ({ node }) => node.outerHTML, ({ node }) => node, "No service has used a named local volume yet.");
   }
+  /** @type {(() => void) | undefined} */
+  let stopSizes;
+  /** @param {Volume[]} found */
+  function onSizes(found) {
+    sizes = new Map(found.flatMap((volume) => [...volume.Copies, ...volume.StaleCopies]).map((copy) => [copyKey(copy), copy.Size]));
+    draw();
+  }
   const stopRows = poll("", PAGE_INTERVAL_MS, (found) => {
     all = found.filter(isSelected).sort((a, b) => compareNames(a.Name, b.Name));
     section.hidden = Boolean(nodeId) && !all.length;
+    if (all.length) stopSizes ??= poll("?size=1", SIZE_INTERVAL_MS, onSizes);
     notice.hidden = true;
     draw();
   }, (error) => {
     fill(notice, withCode(`Failed to load: ${error.message}`));
     notice.hidden = false;
   });
-  const stopSizes = poll("?size=1", SIZE_INTERVAL_MS, (found) => {
-    sizes = new Map(found.flatMap((volume) => [...volume.Copies, ...volume.StaleCopies]).map((copy) => [copyKey(copy), copy.Size]));
-    draw();
-  });
   const stop = () => {
     stopRows();
-    stopSizes();
+    stopSizes?.();
   };
   return { view: section, stop };
 }
