@@ -10,6 +10,8 @@ mod browser;
 mod changes;
 #[path = "browser/chromium.rs"]
 mod chromium;
+#[path = "browser/data.rs"]
+mod data;
 #[path = "browser/editing.rs"]
 mod editing;
 #[path = "browser/fleet.rs"]
