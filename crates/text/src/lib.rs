@@ -13,7 +13,7 @@ pub mod table;
 mod words;
 
 pub use duration::{age, duration_terms, parse_duration};
-pub use words::{command_words, firewall_words};
+pub use words::{command_words, firewall_words, flag_words};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 

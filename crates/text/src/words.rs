@@ -5,6 +5,15 @@
 
 /// Splits a command as the Docker CLI does. Returns `None` if a quote is unterminated.
 pub fn command_words(text: &str) -> Option<Vec<String>> {
+    split(text, true)
+}
+
+/// Like [`command_words`], for the value of a flag, in which `#` starts no comment.
+pub fn flag_words(text: &str) -> Option<Vec<String>> {
+    split(text, false)
+}
+
+fn split(text: &str, has_comments: bool) -> Option<Vec<String>> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut chars = text.chars();
     while let Some(ch) = chars.next() {
@@ -21,7 +30,7 @@ pub fn command_words(text: &str) -> Option<Vec<String>> {
                 None => word.get_or_insert_default().push('\\'),
             },
             // A comment runs to the end of the line.
-            (None, '#') if word.is_none() => while chars.next().is_some_and(|ch| ch != '\n') {},
+            (None, '#') if has_comments && word.is_none() => while chars.next().is_some_and(|ch| ch != '\n') {},
             (None, _) if ch.is_whitespace() => words.extend(word.take()),
             _ => word.get_or_insert_default().push(ch),
         }
@@ -70,5 +79,6 @@ mod tests {
             assert_eq!(command_words(text).unwrap(), expected, "{text}");
         }
         assert_eq!(command_words("it's"), None);
+        assert_eq!(flag_words("notify #general").unwrap(), ["notify", "#general"]);
     }
 }

@@ -106,7 +106,7 @@ pub(crate) fn ratio(text: &str) -> Result<f32, String> {
 
 /// Splits a command into its words.
 pub(crate) fn words(command: &str) -> Result<Vec<String>, String> {
-    text::command_words(command).ok_or_else(|| format!("unterminated quote in {command:?}"))
+    text::flag_words(command).ok_or_else(|| format!("unterminated quote in {command:?}"))
 }
 
 /// Parses a Go duration, which must not be negative.
