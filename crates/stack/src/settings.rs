@@ -157,7 +157,7 @@ pub(crate) fn note_ignored(tree: &Node, loader: &mut Loader<'_>) {
         loader.note(
             Some(&name.location),
             "name",
-            format_args!("is ignored: the command line names the stack `{stack}`"),
+            format_args!("is ignored: the command line or {PROJECT_NAME} names the stack `{stack}`"),
         );
     }
 }
