@@ -6,8 +6,12 @@ use store::Snapshot;
 
 /// Returns the container paths of the task's anonymous volumes. A status that release 0.2.0 stored has only these.
 pub fn anonymous_paths(task: &Task) -> Vec<&str> {
-    let reported = task.status.container.iter().flat_map(|c| &c.anonymous_volumes);
-    let mut paths: Vec<&str> = reported.chain(task.anonymous_volumes().keys()).map(String::as_str).collect();
+    let reported =
+        task.status.container.iter().flat_map(|c| c.anonymous_volumes.iter().chain(c.anonymous_names.keys()));
+    // A container mounts only those inherited volumes that its image declares.
+    let is_reported = task.has_started() && task.status.container.is_some();
+    let expected = task.anonymous_volumes().keys().filter(|_| !is_reported);
+    let mut paths: Vec<&str> = reported.chain(expected).map(String::as_str).collect();
     paths.sort();
     paths.dedup();
     paths

@@ -8,6 +8,7 @@
 
 use crate::planning::plan::Planner;
 use crate::planning::slot_history::is_disposable;
+use crate::volume_location::anonymous::anonymous_paths;
 use crate::volume_location::{Evidence, new_copy, observe, only_node};
 use model::{
     DataSource, Meta, Mount, MountRecord, NodeId, PortConfig, RecordedMount, RecordedMounts, STACK_LABEL, Service,
@@ -84,11 +85,11 @@ fn of_service(snapshot: &Snapshot, service: &Service) -> RecordedMounts {
         }
     }
     let running = started().filter(|task| keeps_anonymous && task.is_active());
-    let anonymous = running.flat_map(|task| task.anonymous_volumes().keys());
-    for path in anonymous.chain(service.progress.data.kept_volumes.keys()).filter(|path| spec.mount_at(path).is_none())
-    {
-        let mount = RecordedMount::new(DataSource::Anonymous(path.clone()));
-        mounts.insert(path.clone(), RecordedMount { is_of_image: true, ..mount });
+    let anonymous = running.flat_map(|task| anonymous_paths(task));
+    let kept = service.progress.data.kept_volumes.keys().map(String::as_str);
+    for path in anonymous.chain(kept).filter(|path| spec.mount_at(path).is_none()) {
+        let mount = RecordedMount::new(DataSource::Anonymous(path.to_owned()));
+        mounts.insert(path.to_owned(), RecordedMount { is_of_image: true, ..mount });
     }
     mounts
 }

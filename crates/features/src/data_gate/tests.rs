@@ -96,6 +96,16 @@ fn change_is_refused_exactly_if_it_drops_written_data() {
 }
 
 #[test]
+fn inherited_volume_that_the_image_does_not_declare_is_no_data() {
+    let before = with_task(service("rows:/data/db"), TaskState::Running);
+    let mut task = Task::clone(before.tasks().next().unwrap());
+    task.inherited_volumes = std::mem::take(&mut task.status.container.as_mut().unwrap().anonymous_names);
+    assert!(control::volume_location::anonymous::anonymous_paths(&task).is_empty());
+    let before = state(|transaction| _ = transaction.create(service("rows:/data/db")).create(task));
+    assert_eq!(refused(&before, &service("rows:/data/db more:/image"), Consent::default()), "");
+}
+
+#[test]
 fn renamed_service_needs_the_data_of_its_old_name() {
     let before = with_task(service("rows:/data"), TaskState::Running);
     let renamed = |mounts: &str, services: &[&str]| {
