@@ -6,7 +6,6 @@ use crate::assignment_set::{ApplyOutcome, AssignmentSet, AssignmentUpdate, Posit
 use crate::networks::ReceivedNetworks;
 use crate::outbox::Outbox;
 use crate::plugin_owners::{ClaimOutcome, OwnedPlugin, OwnedPlugins, PluginClaim};
-use crate::runner::container_of;
 use engine::{ContainerEvent, ContainerSummary};
 use model::{NetworkId, PayloadId, Task, TaskId, TaskStatus};
 use parking_lot::Mutex;
@@ -190,7 +189,8 @@ impl WorkerHandle {
     ) -> std::collections::BTreeMap<TaskId, Option<String>> {
         let view = self.view.lock();
         let live = view.iter().filter(|t| !t.status.state.is_terminal() && select(t));
-        live.map(|t| (t.id.clone(), container_of(&t.status).filter(|id| !id.is_empty()).map(str::to_owned))).collect()
+        live.map(|t| (t.id.clone(), t.status.container.as_ref().map(|own| own.id.clone()).filter(|id| !id.is_empty())))
+            .collect()
     }
 
     /// Returns the networks of all non-terminal tasks.

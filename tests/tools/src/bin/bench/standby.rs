@@ -116,6 +116,7 @@ async fn next_round(api: &ApiClient) -> Outcome<Value> {
         loss["StandbyNode"].as_str().and(loss["Remedy"].as_str()).map(str::to_owned).ok_or_else(|| loss.to_string())
     });
     tokio::select! {
+        biased;
         round = volumes::next_round(api, STACK, ROUND_TIMEOUT) => round,
         problem = problem => Err(format!("the standby is behind, because {}", problem?)),
     }
