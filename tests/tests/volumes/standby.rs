@@ -25,6 +25,11 @@ async fn next_round(cluster: &Cluster, via: usize) -> Outcome<Value> {
     volumes::next_round(&cluster.nodes[via].api(), PROJECT, TIMEOUT).await
 }
 
+/// Returns the node with the current data. A node that has just returned can still have its suspended container.
+async fn data_node(cluster: &Cluster) -> Outcome<usize> {
+    volumes::current_node(cluster, &cluster.nodes[0].api(), "shop_sqlite").await
+}
+
 async fn start_writers(databases: &Databases, rows: &[u64]) -> Outcome<Vec<Writer>> {
     futures::future::try_join_all(NAMES.iter().zip(rows).map(|(name, rows)| databases.start_writer_after(name, *rows)))
         .await
@@ -59,7 +64,7 @@ async fn databases_continue_from_their_standby() -> Outcome<()> {
     let scenario = async |cluster: &mut Cluster| {
         let (databases, mut rows) = (Databases::deploy_with(cluster, &NAMES, &LABELS).await?, vec![0; NAMES.len()]);
         for count in ROWS_BEFORE_CUT {
-            let (source, _) = running_container(cluster, "shop_sqlite").await?;
+            let source = data_node(cluster).await?;
             let (via, writers) = ((source + 1) % 3, start_writers(&databases, &rows).await?);
             let required = more_rows(&writers, 10).await?;
             log_step(&next_round(cluster, via).await?.to_string());
@@ -74,8 +79,7 @@ async fn databases_continue_from_their_standby() -> Outcome<()> {
         }
 
         log_step("draining the node");
-        let ((source, _), writers) =
-            (running_container(cluster, "shop_sqlite").await?, start_writers(&databases, &rows).await?);
+        let (source, writers) = (data_node(cluster).await?, start_writers(&databases, &rows).await?);
         let standby = next_round(cluster, source).await?["StandbyNode"].take();
         run(&cluster.nodes[source], &format!("node update --availability drain {}", cluster.nodes[source].id)).await?;
         let acknowledged = futures::future::try_join_all(writers.iter().map(Writer::wait_for_end)).await?;
@@ -97,7 +101,7 @@ enum Silence {
 /// Silences the database's node until the standby has taken over. The writer's socket reaches the old instance throughout.
 /// Returns the rows of the old instance and of the new one.
 async fn fail_over(cluster: &mut Cluster, databases: &Databases, rows: u64, silence: Silence) -> Outcome<(u64, u64)> {
-    let (source, _) = running_container(cluster, "shop_sqlite").await?;
+    let source = data_node(cluster).await?;
     let (via, writer) = ((source + 1) % 3, databases.start_writer_after("sqlite", rows).await?);
     let required = writer.wait_for_rows(10).await?;
     next_round(cluster, via).await?;
@@ -170,7 +174,7 @@ async fn silent_node_is_no_second_writer() -> Outcome<()> {
         ensure((written..=written + 1).contains(&rescued), format!("the copy has {rescued} of {written} rows"))?;
 
         log_step("without a lease, a failover takes one command");
-        let (source, _) = running_container(cluster, "shop_sqlite").await?;
+        let source = data_node(cluster).await?;
         let (via, writer) = ((source + 1) % 3, databases.start_writer_after("sqlite", rows).await?);
         let required = writer.wait_for_rows(10).await?;
         next_round(cluster, via).await?;
@@ -186,7 +190,7 @@ async fn silent_node_is_no_second_writer() -> Outcome<()> {
         cluster.wait_all_ready().await?;
 
         log_step("a daemon that stops cleanly leaves the database running");
-        let (source, _) = running_container(cluster, "shop_sqlite").await?;
+        let source = data_node(cluster).await?;
         let (via, writer) = ((source + 1) % 3, databases.start_writer_after("sqlite", rows).await?);
         next_round(cluster, via).await?;
         cluster.nodes[source].terminate().await?;
