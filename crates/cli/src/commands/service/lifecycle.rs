@@ -64,6 +64,14 @@ fn has_failed(task: &Task) -> bool {
     matches!(task.status.state.as_str(), "failed" | "rejected")
 }
 
+/// Returns true if the leader is going to create a task for the service at once.
+fn needs_task(service: &Service) -> bool {
+    let mode = &service.spec.mode;
+    let runs_once = mode.replicated_job.as_ref().is_some_and(|job| job.total_completions != Some(0));
+    !service.spec.labels.contains_key(labels::CRON_SCHEDULE)
+        && (runs_once || mode.replicated.as_ref().is_some_and(|own| own.replicas != Some(0)))
+}
+
 /// `earlier` is the service before the request, and `ended` has the tasks that had ended by then.
 fn progress(service: &Service, tasks: &[Task], earlier: Option<&Service>, ended: &BTreeSet<&String>) -> Progress {
     let update =
@@ -84,6 +92,8 @@ fn progress(service: &Service, tasks: &[Task], earlier: Option<&Service>, ended:
         Progress::Failed("its new version failed")
     } else if service.is_restarting || state == "updating" || !wanted.iter().all(is_done) {
         if has_failure { Progress::Retrying } else { Progress::Starting }
+    } else if tasks.is_empty() && needs_task(service) {
+        Progress::Starting
     } else if has_failure && wanted.is_empty() {
         Progress::Failed(if service.job_status.is_some() {
             "its task failed, and the job is not retried"
@@ -238,5 +248,24 @@ impl StackTasks {
             }
         };
         until_interrupted(wait).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn service_is_not_ready_before_its_first_task() {
+        for (spec, expected) in [
+            (json!({"Mode": {"Replicated": {"Replicas": 1}}}), Progress::Starting),
+            (json!({"Mode": {"ReplicatedJob": {}}}), Progress::Starting),
+            (json!({"Mode": {"Replicated": {"Replicas": 0}}}), Progress::Ready),
+            (json!({"Mode": {"ReplicatedJob": {}}, "Labels": {labels::CRON_SCHEDULE: "@daily"}}), Progress::Ready),
+        ] {
+            let service = Service { spec: serde_json::from_value(spec.clone()).unwrap(), ..Service::default() };
+            assert_eq!(progress(&service, &[], None, &BTreeSet::new()), expected, "{spec}");
+        }
     }
 }
