@@ -89,7 +89,7 @@ pub(crate) async fn show_project(
 /// Returns the tasks that should run. One that does not run yet shows the error of its predecessor, so that a crash loop
 /// does not look like a start.
 pub(crate) fn current(mut tasks: Vec<Task>) -> Vec<Task> {
-    tasks.sort_by(|one, other| one.created_at.cmp(&other.created_at));
+    tasks.sort_by_key(|task| task.created_at);
     let mut last_errors = BTreeMap::new();
     for task in &mut tasks {
         let node = if task.slot == 0 { task.node_id.clone() } else { String::new() };
